@@ -14,6 +14,7 @@ from flurm.client.connection import VERSION, configured
 from flurm.client.errors import NotSetUp
 from flurm.config import Config, ConfigError, load
 from flurm.config.nearby import CLIENT_CONF
+from flurm.config.roles import Role
 from protocol.constants import MessageType
 from protocol.schema import Record
 
@@ -35,7 +36,8 @@ class Connection(AnyRelease):
         self.file, self.made_s = file, time.monotonic()
         is_toml = file is not None and file.suffix == ".toml"
         try:
-            config = load(file) if is_toml else load(None, overrides={"slurm_conf": str(file)}) if file else None
+            toml, named = (file, {}) if is_toml else (None, {"slurm_conf": str(file)})
+            config = load(toml, overrides=named, role=Role.COMMAND) if file else None
             super().__init__(configured(config))
         except (NotSetUp, ConfigError) as error:
             raise Unreachable(str(error)) from None

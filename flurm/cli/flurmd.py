@@ -19,6 +19,7 @@ from flurm.cli.join import BadToken, JoinFailed, claims_of, ensure_key, hide_arg
 from flurm.collector import spare_the_collector
 from flurm.config import Config, ConfigError, find_file, load
 from flurm.config.dynamic_node import dynamic_node
+from flurm.config.roles import Role
 from flurm.inherited import hear_signals
 from flurm.node.daemon import LOG, SpoolHeldError
 from flurm.os_errors import told
@@ -111,8 +112,8 @@ def _reader(path: str | Path | None, overrides: dict[str, object], token: str | 
     claims = None if token is None else _join(token, path, overrides)
 
     def read_config() -> Config:
-        config = load(path, overrides=overrides)
-        return config if claims is None else load(path, overrides=overrides | _of_token(claims, config))
+        config = load(path, overrides=overrides, role=Role.NODE)
+        return config if claims is None else load(path, overrides=overrides | _of_token(claims, config), role=Role.NODE)
 
     return read_config
 
@@ -132,7 +133,7 @@ def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> 
     OSError."""
     claims, text = claims_of(token)
     hide_argument(text)
-    config = load(path, overrides=overrides)
+    config = load(path, overrides=overrides, role=Role.NODE)
     key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")
     if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name, _say):
         _say(f"joined cluster {claims.cluster}; its key is in {key}")

@@ -15,6 +15,7 @@ from flurm.config.addresses import every_address, is_loopback
 from flurm.config.debug_levels import INFO, nearest_level
 from flurm.config.load import find_file, load
 from flurm.config.records import Config
+from flurm.config.roles import Role
 
 __all__ = ["address_for_clients", "is_controller_here", "load_drop_in", "log_path", "pid_path", "slurm_conf_path"]
 
@@ -27,7 +28,12 @@ def slurm_conf_path(given: str | None) -> Path:
 
 
 def load_drop_in(
-    slurm_conf: Path, level_key: str, *, louder: int = 0, overrides: Mapping[str, object] | None = None
+    slurm_conf: Path,
+    level_key: str,
+    *,
+    louder: int = 0,
+    overrides: Mapping[str, object] | None = None,
+    role: Role = Role.CONTROLLER,
 ) -> Config:
     """Return the configuration of the site whose slurm.conf that is. Raises ConfigError.
 
@@ -35,7 +41,7 @@ def load_drop_in(
     """
     own_file = find_file()
     quiet = {} if own_file is not None else {"http_port": 0}
-    config = load(own_file, overrides={**quiet, **(overrides or {}), "slurm_conf": str(slurm_conf)})
+    config = load(own_file, overrides={**quiet, **(overrides or {}), "slurm_conf": str(slurm_conf)}, role=role)
     given = config.slurmctld_debug if level_key == "SlurmctldDebug" else config.slurmd_debug
     if louder or given is not None:
         config = msgspec.structs.replace(config, log_level=nearest_level((INFO if given is None else given) + louder))

@@ -16,6 +16,7 @@ from flurm.config.errors import ConfigError, nearest
 from flurm.config.machine import Machine
 from flurm.config.reading import defaults, settings_of, value_of
 from flurm.config.records import Config, ControllerAddress, NodeConfig, NodeSetConfig, PartitionConfig
+from flurm.config.roles import Role
 from flurm.config.show_cgroup import settings_beside
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurmconf import SLURM_CONF, Parsed, Record, Setting, parse_slurm_conf, read_slurm_conf
@@ -39,12 +40,12 @@ class Site(msgspec.Struct):
     partitions: tuple[PartitionConfig, ...]
 
 
-def read(path: str, machine: Machine, warnings: list[str]) -> Site:
+def read(path: str, machine: Machine, warnings: list[str], role: Role = Role.CONTROLLER) -> Site:
     """Read the slurm.conf at path. Raises ConfigError, which tells all that is wrong."""
-    return interpret(read_slurm_conf(path), machine, warnings)
+    return interpret(read_slurm_conf(path), machine, warnings, role)
 
 
-def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
+def interpret(conf: Parsed, machine: Machine, warnings: list[str], role: Role = Role.CONTROLLER) -> Site:
     """Return what conf means on this machine; oddities that Slurm lets pass are added to warnings."""
     warnings += conf.warnings
     faults = Faults(conf.faults)
@@ -74,7 +75,7 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
         for each in conf.records["NodeSet"]
     }
     with faults:
-        plugin = last["TopologyPlugin"].value if "TopologyPlugin" in last else None
+        plugin = last["TopologyPlugin"].value if "TopologyPlugin" in last and role is not Role.COMMAND else None
         found["switches"] = switches_beside(conf.path, plugin, [each.name for each in site_nodes], warnings)
     found["cgroup"] = settings_beside(conf.path, warnings)
     texts = raw(conf)

@@ -22,6 +22,7 @@ from flurm.config.errors import nearest
 from flurm.config.machine import Machine, this_machine
 from flurm.config.own_names import nodes_here
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
+from flurm.config.roles import Role
 from flurm.config.toml_lines import Path as KeyPath
 from flurm.config.toml_source import Source, short
 from flurm.config.values import name as parse_name
@@ -42,23 +43,27 @@ def find_file() -> str | None:
 
 
 def load(
-    path: str | Path | None, *, overrides: Mapping[str, object] | None = None, machine: Machine | None = None
+    path: str | Path | None,
+    *,
+    overrides: Mapping[str, object] | None = None,
+    machine: Machine | None = None,
+    role: Role = Role.CONTROLLER,
 ) -> Config:
     """Return the configuration in the file at path; without one, that of a one-machine cluster on this host.
 
     overrides: keys of [flurm] (dotted below it, "slurmd.cpus") -> values, as the file would have them.
-    machine: what this host is, found out where not given. Raises ConfigError.
+    machine: what this host is, found out where not given. role: who reads. Raises ConfigError.
     """
     file = Source.read(path)
     file.override(overrides or {})
-    return _Loader(file, machine or this_machine()).config()
+    return _Loader(file, machine or this_machine(), role).config()
 
 
 class _Loader:
     """Carries what has been read so far from one step to the next; used once."""
 
-    def __init__(self, file: Source, machine: Machine) -> None:
-        self.file, self.machine = file, machine
+    def __init__(self, file: Source, machine: Machine, role: Role) -> None:
+        self.file, self.machine, self.role = file, machine, role
         self.warnings: list[str] = []
 
     def config(self) -> Config:
@@ -80,7 +85,8 @@ class _Loader:
         config = self._with_members(config, site, "embedded_node" in given)
         self._check(config)
         power.check(config, self.warnings)
-        config = burst_buffer.with_terms(config, self.warnings)
+        if self.role is Role.CONTROLLER:
+            config = burst_buffer.with_terms(config, self.warnings)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
     def _site(self) -> "from_slurm.Site | None":
@@ -95,7 +101,7 @@ class _Loader:
         path = self._path(named)
         if not Path(path).is_file():
             raise self.file.error("expected the path of a slurm.conf that exists", ("slurm_conf",), named)
-        return from_slurm.read(path, self.machine, self.warnings)
+        return from_slurm.read(path, self.machine, self.warnings, self.role)
 
     def _patience(self, base: Mapping[str, Any], given: Mapping[str, object]) -> dict[str, int]:
         """How long a node may be silent, where nobody says it in seconds: as long as its missed heartbeats take."""

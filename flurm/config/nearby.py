@@ -26,6 +26,7 @@ from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.munge_key import OWN_KEY
 from flurm.config.own_names import nodes_here
 from flurm.config.records import Config
+from flurm.config.roles import Role
 from flurm.threads import helper
 
 __all__ = [
@@ -61,15 +62,15 @@ def load_nearest() -> Config:
     """Return the configuration of the cluster that is meant; the defaults where there is none. Raises ConfigError."""
     named = find_file()
     try:
-        own = load(named)
+        own = load(named, role=Role.COMMAND)
     except ConfigError:
         if named is None or not is_slurm_conf(named):
             raise
-        return load(None, overrides={"slurm_conf": named, "http_port": 0})
+        return load(None, overrides={"slurm_conf": named, "http_port": 0}, role=Role.COMMAND)
     if names_its_cluster(own):
         return own
     slurm_conf = _slurm_conf(own.state_dir)
-    return own if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug")
+    return own if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug", role=Role.COMMAND)
 
 
 def names_its_cluster(own: Config) -> bool:
@@ -101,10 +102,11 @@ def load_this_hosts(named: Path | None = None) -> Config:
     own = load_controllers(named)
     if named or os.geteuid() != 0 or (path := others_slurm_conf(own)) is None:
         return own
-    sites = load_drop_in(path, "SlurmctldDebug")
+    sites = load_drop_in(path, "SlurmctldDebug", role=Role.COMMAND)
+    role = Role.CONTROLLER if is_controller_here(sites) else Role.NODE
     if here := nodes_here(sites.nodes, sites.slurmd.node_name):
-        return load_drop_in(path, "SlurmctldDebug", overrides={"slurmd.node_name": here[0]})
-    return sites if is_controller_here(sites) else own
+        return load_drop_in(path, "SlurmctldDebug", overrides={"slurmd.node_name": here[0]}, role=role)
+    return load_drop_in(path, "SlurmctldDebug") if role is Role.CONTROLLER else own
 
 
 def of_slurmctld(own: Config) -> Config | None:

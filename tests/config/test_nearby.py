@@ -9,9 +9,12 @@ from pathlib import Path
 import click
 import pytest
 
+from flurm.cli import flurmd, slurmd
 from flurm.cli.common import read_config
+from flurm.cli.daemons import node
 from flurm.cli.doctor.place import Place
-from flurm.config import nearby
+from flurm.config import ConfigError, load, nearby
+from flurm.config.drop_in import load_drop_in
 from flurm.config.nearby import CONTROL_SOCKET, load_controllers, load_nearest
 
 HAS = {"nothing": (), "stopped": ("raft",), "runs": ("raft", CONTROL_SOCKET)}
@@ -146,3 +149,40 @@ def test_a_slow_home_is_waited_for_while_the_users_own_controller_runs(hanging_h
     with socket.socket(socket.AF_UNIX) as control:
         control.bind(str(hanging_home[0] / CONTROL_SOCKET))
         assert load_nearest().cluster_name == "own"
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """The slurm.conf of a site with switches and burst buffers, which commands go by."""
+    (conf := tmp_path / "slurm.conf").write_text(
+        "ClusterName=site\nSlurmctldHost=ctl\nNodeName=n1\n"
+        "TopologyPlugin=topology/tree\nBurstBufferType=burst_buffer/lua\n"
+    )
+    monkeypatch.delenv("FLURM_CONF", raising=False)
+    monkeypatch.setenv("SLURM_CONF", str(conf))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(sys.modules["flurm.config.load"], "STANDARD_FILES", ())
+    monkeypatch.setattr(sys.modules["flurm.config.load"], "MACHINE_STATE", str(tmp_path / "flurm"))
+    return conf
+
+
+@pytest.mark.parametrize("name", ["topology.conf", "burst_buffer.conf"])
+@pytest.mark.parametrize("way", ["SLURM_CONF", "FLURM_CONF", "flurm.toml"])
+def test_commands_do_not_read_the_files_of_daemons(site, monkeypatch, name, way):
+    site.with_name(name).write_text("nonsense\n")
+    site.with_name("flurm.toml").write_text('[flurm]\nslurm_conf = "slurm.conf"\n')
+    if way != "SLURM_CONF":
+        monkeypatch.setenv("FLURM_CONF", str(site.with_name(way) if way == "flurm.toml" else site))
+    assert load_nearest().cluster_name == "site"
+    with pytest.raises(ConfigError, match=name):
+        load_drop_in(site, "SlurmctldDebug") if way == "SLURM_CONF" else load(site.with_name("flurm.toml"))
+
+
+def test_nodes_read_where_they_are_and_nothing_of_burst_buffers(site):
+    site.with_name("burst_buffer.conf").write_text("nonsense\n")
+    site.with_name("topology.conf").write_text("SwitchName=s1 Nodes=n1\n")
+    for read in (
+        flurmd._reader(None, {"slurm_conf": str(site)}, None),
+        node._reader(slurmd._options([("-N", "n1")]), None),
+    ):
+        assert [each.name for each in read().switches] == ["s1"]

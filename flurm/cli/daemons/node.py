@@ -34,6 +34,7 @@ from flurm.cli.daemons.serving import serve_node
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.own_names import nodes_here
+from flurm.config.roles import Role
 from flurm.node import predecessor
 from flurm.node.daemon import SpoolHeldError
 from flurm.otp import OtpError
@@ -113,14 +114,14 @@ def _reader(options: SlurmdOptions, served_files: ServedFiles | None) -> Callabl
         else:
             slurm_conf = slurm_conf_path(options.slurm_conf)
             wait_for_file(SLURMD, slurm_conf)
-        config = load_drop_in(slurm_conf, "SlurmdDebug", louder=options.louder)
+        config = load_drop_in(slurm_conf, "SlurmdDebug", louder=options.louder, role=Role.NODE)
         User(config.slurm_user, "SlurmUser")  # else the node would look well, and refuse all that its controller says
         if served_files is not None:
             served_files.know(config)
         overrides = {"slurmd.node_name": node_name_of(config, _hostname(), options.node_name, joins=options.joins)}
         if config.slurmd_spool_dir is None:
             overrides["slurmd.spool_dir"] = USUAL_SPOOL_DIR
-        return load_drop_in(slurm_conf, "SlurmdDebug", louder=options.louder, overrides=overrides)
+        return load_drop_in(slurm_conf, "SlurmdDebug", louder=options.louder, overrides=overrides, role=Role.NODE)
 
     return read_config
 
