@@ -245,3 +245,38 @@ def test_with_one_task_a_core_each_cpu_of_a_card_is_a_core():
     facts = FACTS.with_(cpus=16, real_memory_mib=1600)
     site.do(RegisterNode("t", facts, (), found=(Device("gpu", 0), Device("gpu", 1)), now_s=site.now_s))
     assert site.job(site.gres("gpu:1", on="t")).allocation.held.cpus == 8
+
+
+THREADED = "NodeName=t[1-2] Sockets=2 CoresPerSocket=4 ThreadsPerCore=2 RealMemory=1600", "PartitionName=t Nodes=t[1-2]"
+
+
+@pytest.mark.parametrize(
+    ("asked", "cpus"),
+    [
+        ({"min_cpus_per_node": 4}, [8]),
+        ({"min_cpus_per_node": 4, "min_nodes": 2}, [8, 8]),
+        ({"min_cpus_per_node": 8, "memory_per_node_mib": 700}, [16]),
+        ({"min_cpus_per_node": 4, "memory_per_node_mib": 1200}, [12]),
+        ({"min_cpus_per_node": 6, "cpus_per_task": 2}, [6]),
+    ],
+)
+def test_with_one_task_a_core_the_least_cpus_are_tasks_where_nothing_else_counts_these(asked, cpus):
+    site = Site("SelectTypeParameters=CR_Core_Memory,CR_ONE_TASK_PER_CORE", "MaxMemPerCPU=100", *THREADED)
+    job = site.job(site.run(partition="t", num_tasks=None, **asked))
+    assert [each.held.cpus for each in job.allocation.shares] == cpus
+
+
+@pytest.mark.parametrize("unit", ["CR_Core_Memory", "CR_Socket_Memory"])
+@pytest.mark.parametrize(("tasks", "each", "least"), [(12, 2, 5), (6, 4, 7)])
+def test_tasks_beyond_the_least_cpus_of_their_nodes_are_not_spread(unit, tasks, each, least):
+    site = Site(f"SelectTypeParameters={unit}", *THREADED)
+    job = site.job(site.run(tasks, partition="t", cpus_per_task=each, min_cpus_per_node=least))
+    assert [share.held.cpus for share in job.allocation.shares] == [16, 8]
+
+
+@pytest.mark.parametrize(("tasks", "cpus", "shares"), [(2, 4, [(2, 4)]), (2, 12, [(1, 6), (1, 6)])])
+def test_more_cpus_in_all_bring_no_further_cards(tasks, cpus, shares):
+    """As after `scontrol update NumCPUs=`."""
+    site = GpuSite()
+    job = site.job(site.run(tasks, tres_per_task="gres/gpu:1", min_cpus=cpus))
+    assert [(len(each.gres), each.held.cpus) for each in job.allocation.shares] == shares

@@ -9,6 +9,7 @@ from flurm.core.places.demand import Demand
 from flurm.core.places.free import Free
 from flurm.core.records.bits import bits_of
 from flurm.core.records.jobs import Allocation, NodeShare
+from flurm.core.records.record import UNLIMITED
 
 
 class Capacities(dict[int, int]):
@@ -96,8 +97,9 @@ class Capacities(dict[int, int]):
         counts, floors = self._deal_devices(chosen)
         if self._own_floors:
             floors = [max(floor, self._own_floors.get(index, 0)) for index, floor in zip(chosen, floors, strict=True)]
-        if demand.is_even:
-            floors = _levelled(floors, list(chosen.values()), demand)
+        if demand.is_even or demand.padded:  # tasks go to the CPUs that the job has anyway before it takes more
+            level = UNLIMITED if demand.is_even else demand.padded + -demand.padded % demand.unit
+            floors = _levelled(floors, [min(most, level) for most in chosen.values()], demand)
         cpus, later_floors, later_most = demand.cpus, sum(floors), sum(chosen.values())
         spares = self._spare_threads(chosen, floors) if demand.unit == 1 and layout.most_threads > 1 else {}
         later_spare = sum(spares.values())

@@ -54,7 +54,7 @@ class Demand(msgspec.Struct, frozen=True):
     target_nodes: int = 1
     """Nodes to take where there are so many."""
     is_even: bool = False
-    """They give equally many CPUs, as far as they have them (--spread-job, or where they are `padded`)."""
+    """They give equally many CPUs, as far as they have them (--spread-job)."""
     node_counts: tuple[int, ...] = ()
     """Rising: the only numbers of nodes that will do; none: any."""
     memory_per_cpu_mib: int = 0
@@ -181,8 +181,10 @@ def _sized_for(wanted: Wanted, ask: Ask) -> Wanted:
         nodes = -(-ask.in_all // on_a_node)
         wanted = wanted._replace(min_nodes=nodes, max_nodes=nodes)
     if ask.per_task:
-        cpus = max(wanted.cpus_per_task or 1, ask.per_task * ask.cpus_each)
-        wanted = wanted._replace(num_tasks=ask.in_all // ask.per_task or wanted.num_tasks, cpus_per_task=cpus)
+        tasks = ask.in_all // ask.per_task or wanted.num_tasks
+        each = -(-wanted.min_cpus // tasks) if tasks else 1  # further tasks would want further cards
+        cpus = max(wanted.cpus_per_task or 1, ask.per_task * ask.cpus_each, each)
+        wanted = wanted._replace(num_tasks=tasks, cpus_per_task=cpus)
     return wanted._replace(min_cpus_per_node=max(wanted.min_cpus_per_node or 1, on_a_node * ask.cpus_each))
 
 
@@ -205,7 +207,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     unit = max(1, wanted.cpus_per_task or 1) * memory.cpus_for_one
     tasks = None if wanted.overcommit else wanted.num_tasks
     least = max(1, wanted.min_cpus_per_node or 1, unit, memory.least_cpus)
-    floor = max(1, _as_tasks(wanted, asks, least) // unit) * unit
+    floor = max(1, _as_tasks(wanted, asks, least, memory) // unit) * unit
     ceiling = UNLIMITED
     if wanted.ntasks_per_node and not wanted.overcommit:
         ceiling = max(floor, wanted.ntasks_per_node * unit)
@@ -236,7 +238,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         min_nodes=min_nodes,
         max_nodes=max_nodes,
         target_nodes=target,
-        is_even=bool(wanted.spreads) or least > floor,
+        is_even=bool(wanted.spreads),
         node_counts=wanted.node_counts,
         memory_per_cpu_mib=held.per_cpu_mib,
         memory_per_node_mib=held.per_node_mib,
@@ -261,11 +263,14 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     )
 
 
-def _as_tasks(wanted: Wanted, asks: tuple[Ask, ...], least: int) -> int:
+def _as_tasks(wanted: Wanted, asks: tuple[Ask, ...], least: int, memory: Memory) -> int:
     """How many of a node's least CPUs may be taken for those of tasks. Where each further task would want a card, a
-    core or a socket, only those that come with its cards."""
-    is_sparse = wanted.ntasks_per_socket or 0 < (wanted.ntasks_per_core or 0) < 0xFFFF
-    if wanted.overcommit or not (is_sparse or any(ask.per_task for ask in asks)):
+    core or a socket, only those that come with its cards; but a job that counts no tasks has a core for each of those
+    that it has asked for itself."""
+    is_tied = wanted.ntasks_per_socket or any(ask.per_task for ask in asks)
+    if wanted.overcommit or not (is_tied or 0 < (wanted.ntasks_per_core or 0) < 0xFFFF):
+        return least
+    if not (is_tied or wanted.num_tasks or wanted.ntasks_per_node) and least > memory.least_cpus:
         return least
     return max((ask.on_a_node(1, wanted.sockets_per_node or 1) * ask.cpus_each for ask in asks), default=0)
 
