@@ -60,7 +60,7 @@ def _in_partition(cluster: Cluster, job: Job, partition: Partition, now_s: int) 
     if shape.standing is not None:
         return [f"Partition {name} cannot run it as configured: {shape.standing.reason}."]
     most = "" if demand.max_nodes >= UNLIMITED else f", at most {demand.max_nodes}"
-    wants = f"{demand.cpus} CPUs on at least {demand.min_nodes} nodes{most}"
+    wants = f"{max(demand.cpus, demand.padded * demand.min_nodes)} CPUs on at least {demand.min_nodes} nodes{most}"
     usable = shape.eligible & free.usable
     down = compress(free.layout.names_in(shape.eligible & ~usable))
     fits = place(demand, free, shape.eligible) is not None

@@ -46,7 +46,8 @@ def _idle_cpus(node: Node) -> int:
 
 
 def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list[Node]) -> str:
-    asked = tres.asked_for(cluster, spec, partition.name)
+    least = max(tres.least_cpus(spec), spec.min_nodes * (spec.min_cpus_per_node or 1))
+    asked = tres.asked_for(cluster, spec.with_(min_cpus=least), partition.name)
     needs = counted(asked[CPU], "CPU")
     counts_memory = cluster.settings.memory_is_consumed
     if counts_memory and asked[MEMORY]:

@@ -9,6 +9,7 @@ from flurm.core.policy.terms import PART_TIME_LIMIT
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.gres import Device
 from flurm.core.records.resources import Resources
+from flurm.sched.explain import explain
 from tests.resources.gpu_site import FACTS, GpuSite
 from tests.scheduling.site import Site, spec_of
 
@@ -272,6 +273,15 @@ def test_tasks_beyond_the_least_cpus_of_their_nodes_are_not_spread(unit, tasks, 
     site = Site(f"SelectTypeParameters={unit}", *THREADED)
     job = site.job(site.run(tasks, partition="t", cpus_per_task=each, min_cpus_per_node=least))
     assert [share.held.cpus for share in job.allocation.shares] == [16, 8]
+
+
+@pytest.mark.parametrize("more", [{"memory_per_node_mib": 700}, {"min_cpus_per_node": 7}])
+def test_why_counts_the_least_cpus_of_each_node(more):
+    site = GpuSite("MaxMemPerCPU=100")
+    site.run(2, required_nodes="g1")
+    job = site.run(2, min_nodes=2, tres_per_task="gres/gpu:1", **more)
+    assert " 14 CPUs and " in site.why(job)
+    assert "it needs 14 CPUs on" in " ".join(explain(site.cluster, job, site.now_s).sentences)
 
 
 @pytest.mark.parametrize(("tasks", "cpus", "shares"), [(2, 4, [(2, 4)]), (2, 12, [(1, 6), (1, 6)])])
