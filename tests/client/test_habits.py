@@ -93,10 +93,10 @@ def test_signal_0_warns_nobody_and_is_refused():
         submitted("--signal=0@5", "--wrap=true")
 
 
-def step_of(inherited=(), **typed):
+def step_of(inherited=(), packs=False, **typed):
     got = wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3, cpus_per_node=[16, 8], cpu_count_reps=[2, 1])
     voice = Voice("srun")
-    options = step.within(got, {"jobid": "7", **dict(inherited), **typed}, typed, voice)
+    options = step.within(got, {"jobid": "7", **dict(inherited), **typed}, typed, voice, packs=packs)
     return step.request_for(described(options, "step", [], voice), got, options, voice)
 
 
@@ -163,6 +163,21 @@ def test_a_step_that_says_only_how_large_its_tasks_are_fills_its_nodes(typed, ta
 @pytest.mark.parametrize(("distribution", "least"), [("block,Pack", 1), ("block,NoPack", 3)])
 def test_a_packed_step_need_not_have_all_nodes(distribution, least):
     asked = step_of(ntasks="5", distribution=distribution)
+    assert (asked.min_nodes, asked.max_nodes) == (least, 3)
+
+
+@pytest.mark.parametrize(
+    ("typed", "least"),
+    [
+        ({}, 1),
+        ({"distribution": "block:block"}, 1),
+        ({"distribution": "block,NoPack"}, 3),
+        ({"distribution": "cyclic"}, 3),
+        ({"nodes": "3"}, 3),
+    ],
+)
+def test_nor_need_one_in_blocks_at_a_site_that_packs(typed, least):
+    asked = step_of(packs=True, ntasks="5", **typed)
     assert (asked.min_nodes, asked.max_nodes) == (least, 3)
 
 

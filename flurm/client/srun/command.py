@@ -65,7 +65,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         asked = clusters.of_the_allocation(dict(given), controller)
         job_id = parts.job_id_of(options, asked, voice)
         got = parts.job_of(job_id, written, asked, voice)
-    every = parts.within(written, got, job_id, voice) if got else parts.alone(written, voice)
+    packs = asked is not None and "cr_pack_nodes" in asked.config.select_type_parameters.lower()
+    every = parts.within(written, got, job_id, voice, packs=packs) if got else parts.alone(written, voice)
     jobs = []
     for part in every:
         voice.tell_options(part.options)

@@ -73,7 +73,7 @@ def alone(written: list[Written], voice: Voice) -> list[Part]:
     return _completed(parts, voice)
 
 
-def within(written: list[Written], got: list[wire.Allocation], job_id: int, voice: Voice) -> list[Part]:
+def within(written: list[Written], got: list[wire.Allocation], job_id: int, voice: Voice, *, packs: bool) -> list[Part]:
     """The parts of a step in the job that has `got`, in the order of the job's parts. Raises CommandError."""
     parts, named = [], next((group for group, each in enumerate(got) if each.job_id == job_id), 0)
     for place, (given, command) in enumerate(written):
@@ -84,7 +84,9 @@ def within(written: list[Written], got: list[wire.Allocation], job_id: int, voic
             variables = groups.seen_by(group, os.environ) if got[1:] else os.environ
             options = {**in_force(given, variables, [one.given for one in written[:place]]), "jobid": str(job_id)}
             options = with_the_jobs_cpus(options, variables)
-            own = step.within(got[group], options, dict(given), voice, is_part=len(written) > len(got) == 1)
+            own = step.within(
+                got[group], options, dict(given), voice, is_part=len(written) > len(got) == 1, packs=packs
+            )
             parts.append(Part(own, command, variables, group))
     if got[1:] and len({each.group for each in parts}) < len(parts):
         raise voice.failure("A part of the job is named twice: one srun runs one command in each")

@@ -41,12 +41,19 @@ _AS_THE_JOBS = (
 
 
 def within(
-    got: wire.Allocation, options: Options, typed: Collection[str], voice: Voice, *, is_part: bool = False
+    got: wire.Allocation,
+    options: Options,
+    typed: Collection[str],
+    voice: Voice,
+    *,
+    is_part: bool = False,
+    packs: bool = False,
 ) -> Options:
     """The options of a step in a job that is there: unless it is told, it has all nodes that it may have.
 
     Nodes that it names are among as many as the job's variables count. It has just those where there are no such
-    variables, or where it `is_part` of a step whose other parts need nodes of the same job.
+    variables, or where it `is_part` of a step whose other parts need nodes of the same job. `packs`: the site has
+    CR_Pack_Nodes.
     """
     found = dict(options)
     if "interactive" in options:
@@ -59,9 +66,7 @@ def within(
         named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
         at_least = min(int(inherited), allowed) if inherited.isdecimal() and not is_part else 0
         nodes = max(named, at_least) if named else max(1, allowed)
-        is_packed = (
-            tasks and "nodelist" not in options and (options.get("distribution") or "").lower().endswith(",pack")
-        )
+        is_packed = tasks and "nodelist" not in options and _is_packed(options, packs=packs and not is_part)
         found["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
     elif not (tasks or is_part) and (ends := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
         fewest, most = map(int, ends.groups())
@@ -82,6 +87,12 @@ def within(
         if "ntasks" not in typed:  # the job's count of tasks gives way to the list
             found.pop("ntasks", None)
     return found
+
+
+def _is_packed(options: Options, *, packs: bool) -> bool:
+    """Whether it fills one node before the next. A site's habit holds only for tasks that are dealt in blocks."""
+    how, _, packing = (options.get("distribution") or "").lower().partition(",")
+    return packing == "pack" or (packs and not packing and how.partition(":")[0] in ("", "*", "block"))
 
 
 def _uncounted_tasks(got: wire.Allocation, nodes: int, options: Options, voice: Voice) -> int:
