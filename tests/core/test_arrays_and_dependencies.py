@@ -186,6 +186,12 @@ def test_nothing_else_is_refused_for_an_id_that_is_yet_to_come(kind):
     assert world.job(world.submit(dependency=f"{kind}:5000", strict=True)).dependencies == ()
 
 
+def test_a_job_cannot_wait_for_the_id_that_it_is_to_get():
+    world = World()
+    refused = world.refused(dependency=f"afterany:{world.cluster.next_job_id}", strict=True)
+    assert refused is Refusal.DEPENDENCY
+
+
 def test_a_job_cannot_wait_for_one_that_waits_for_it():
     world = World()
     first = world.submit(hold=True)

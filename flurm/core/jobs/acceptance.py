@@ -173,10 +173,10 @@ def _check_dependency(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 
 def _never_was(cluster: Cluster, job_id: int) -> bool:
-    """Outside a federation such a job is as one that is forgotten: ids begin again after MaxJobId."""
+    """Outside a federation such a job is as one that is forgotten, but for its own: ids begin again after MaxJobId."""
     federation, origin = cluster.federation, origin_of(job_id)
     if federation is None and cluster.machine_version >= 2:
-        return False
+        return job_id == cluster.next_job_id and job_id not in cluster.jobs
     if federation is None or origin not in federation.members:
         return job_id >= cluster.next_job_id and job_id not in cluster.jobs
     return origin == federation.own and job_id - (origin << ID_BITS) >= cluster.next_job_id
