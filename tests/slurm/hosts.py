@@ -7,7 +7,9 @@ from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 
 def add_bridge(sandbox: Sandbox, address: str) -> None:
     """The network of the machines, on which the sandbox itself has this address."""
-    _do(sandbox, f"ip link add bridge type bridge && ip address add {address}/24 dev bridge && ip link set bridge up")
+    # Without a hardware address of its own it takes that of a new machine, and the others miss it for a while.
+    _do(sandbox, "ip link add bridge address 02:00:00:00:00:01 type bridge")
+    _do(sandbox, f"ip address add {address}/24 dev bridge && ip link set bridge up")
 
 
 def add_host(sandbox: Sandbox, name: str, address: str, *own: str) -> str:
