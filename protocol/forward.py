@@ -134,9 +134,8 @@ def first_header(nodes: Iterable[str], width: int, message_timeout_ms: int, vers
     return Forward(fold(names), timeout_ms, width, tree_depth=levels, count=len(names))
 
 
-def onward(frame: Frame, send: Send, caller: Address) -> Frame:
+def onward(frame: Frame, send: Send, origin: Address) -> Frame:
     """The frame for a branch: credential and body as they came, the branch's header, the first sender's address."""
-    origin = frame.orig_addr if frame.orig_addr.family else caller
     return msgspec.structs.replace(frame, forward=send.forward, ret_list=[], orig_addr=origin)
 
 

@@ -17,7 +17,9 @@ from functools import partial
 import structlog
 
 from actors.node_daemon.settings import Settings
+from flurm.config.addresses import is_loopback
 from flurm.net import rpc
+from flurm.net.hosts import own_address
 from flurm.threads import helper
 from protocol import forward
 from protocol.auth import Authority, CredentialError
@@ -55,7 +57,7 @@ class FanOut:
     ) -> None:
         assert frame.forward is not None
         self._frame = frame
-        self._caller = Address(*caller)
+        self._origin = origin_of(frame, Address(*caller))
         self._addresses = addresses
         self._connections = connections
         self._changed = threading.Condition()
@@ -114,7 +116,7 @@ class FanOut:
         node = send.node
         answer = None
         try:
-            request = encode_frame(forward.onward(self._frame, send, self._caller))
+            request = encode_frame(forward.onward(self._frame, send, self._origin_for(node)))
             with self._connections:
                 answer = rpc.send(
                     self._addresses[node],
@@ -134,11 +136,22 @@ class FanOut:
             self._carry_out(sends)
             self._changed.notify_all()
 
+    def _origin_for(self, node: str) -> Address:
+        """Who has come over the loopback is on this host, which that node knows by another address."""
+        own = own_address(self._addresses[node][0]) if is_loopback(self._origin.host) else None
+        return Address(own, self._origin.port) if own else self._origin
+
     def _left_s(self) -> float:
         left_s = self._machine.deadline_s - time.monotonic()
         if left_s <= 0:
             raise rpc.Unreachable("no time is left to ask it")
         return left_s
+
+
+def origin_of(frame: Frame, caller: Address) -> Address:
+    """Who has sent a request first. The loopback is that of whoever hands it on: slurmd names it as it is."""
+    told = frame.orig_addr
+    return told if told.host and not is_loopback(told.host) else caller
 
 
 def addresses_of(frame: Frame, settings: Settings, authority: Authority) -> Addresses:

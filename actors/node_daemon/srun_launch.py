@@ -18,6 +18,7 @@ from actors.node_daemon import displays, wanted
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
+from actors.node_daemon.forward import origin_of
 from actors.node_daemon.steps import ANSWERS_WITHIN_S
 from flurm.node import from_wire, srun_from_wire, stand_in
 from flurm.node.cards.granted import CardsDiffer
@@ -36,6 +37,7 @@ from protocol.hostlist import HostlistError, expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import LaunchTasks
 from protocol.messages.replies import ReturnCodeText
+from protocol.wire import Address
 
 __all__ = ["holder", "host_of", "launch_tasks"]
 
@@ -188,4 +190,4 @@ def _check_wishes(record: LaunchTasks) -> None:
 def host_of(exchange: Exchange) -> str:
     """Where srun runs: whoever has sent the request, or for whom it was handed on. The address that a node calls from
     does not show that it is one: it may be known by its name, have several, or be in no configuration."""
-    return exchange.frame.orig_addr.host or exchange.peer
+    return origin_of(exchange.frame, Address(exchange.peer, 0)).host

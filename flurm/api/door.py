@@ -16,6 +16,7 @@ from flurm.calls.line import Line
 from flurm.client.connection import Controller
 from flurm.client.steps.ports import bound
 from flurm.config.addresses import is_loopback
+from flurm.net.hosts import own_address
 from flurm.threads import helper
 
 __all__ = ["Door"]
@@ -44,7 +45,7 @@ class Door:
         if is_local or address:
             self.hosts = [address or _LOOPBACK]
         else:
-            ways = [_own_address(each) for each in (*nodes[:1], *nodes[-1:], controller.addresses[0][0])]
+            ways = [own_address(each) for each in (*nodes[:1], *nodes[-1:], controller.addresses[0][0])]
             self.hosts = sorted(dict.fromkeys([*filter(None, ways), socket.gethostname()]), key=is_loopback)
         helper("waits for workers", self._accept).start()
 
@@ -83,16 +84,6 @@ os.register_at_fork(after_in_child=_let_go)
 
 def _is_this_host(name: str) -> bool:
     with contextlib.suppress(OSError):
-        own = _own_address(name) or ""
+        own = own_address(name) or ""
         return is_loopback(own) or own in (each[4][0] for each in socket.getaddrinfo(name, None))
     return False
-
-
-def _own_address(peer: str) -> str | None:
-    """That of this host on the way to another. Nothing is sent."""
-    with contextlib.suppress(OSError):
-        family, kind, _, _, address = socket.getaddrinfo(peer, 9, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:
-            probe.connect(address)
-            return str(probe.getsockname()[0])
-    return None

@@ -7,7 +7,7 @@ import socket
 import time
 from collections.abc import Sequence
 
-__all__ = ["LOCALHOST", "addresses_of", "connected", "is_address"]
+__all__ = ["LOCALHOST", "addresses_of", "connected", "is_address", "own_address"]
 
 LOCALHOST = "127.0.0.1"
 """Where `localhost` is listened at and found, also where /etc/hosts has only ::1 for it, or nothing."""
@@ -72,3 +72,14 @@ def connected(addresses: Sequence[str], port: int, timeout_s: float) -> socket.s
         with contextlib.suppress(OSError):
             return socket.create_connection((each, port), timeout=timeout_s)
     return socket.create_connection((addresses[-1], port), timeout=timeout_s)
+
+
+def own_address(peer: str) -> str | None:
+    """That of this host on the way to another; None where there is no way. Nothing is sent."""
+    with contextlib.suppress(OSError):
+        for each in addresses_of(peer):
+            family = socket.AF_INET6 if ":" in each else socket.AF_INET
+            with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.connect((each, 9))
+                return str(probe.getsockname()[0])
+    return None

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from actors.node_daemon.forward import origin_of
 from protocol.constants import MessageType
 from protocol.forward import (
     MAX_AT_ONCE,
@@ -267,7 +268,7 @@ def test_a_frame_for_a_branch_keeps_credential_and_body_and_names_the_first_send
     frame = Frame(1011, OLD, body=b"body", forward=Forward("n[2-3]", 20_000, 2, count=2), ret_list=[])
     first = onward(frame, Send("n2", header, 9000), caller)
     assert (first.body, first.auth, first.forward, first.orig_addr) == (b"body", frame.auth, header, caller)
-    second = onward(first, Send("n3", None, 9000), Address("10.0.0.12", 50000))
+    second = onward(first, Send("n3", None, 9000), origin_of(first, Address("10.0.0.12", 50000)))
     assert (second.forward, second.orig_addr) == (None, caller)
 
 
