@@ -8,7 +8,7 @@ A registration shows only that some daemon has the name. One that comes because 
 hearsay: it must neither keep a node up that cannot be reached, nor take the jobs of a namesake. The node is asked at
 its address instead. So it is where a new daemon says unasked that it lacks jobs of the node.
 A cloud instance that begins elsewhere and lacks them has the node if that question finds no machine: jobs outlive a
-daemon that is stopped or hangs.
+daemon that is stopped or hangs. It has it too where a daemon answers there and never registers: addresses are reused.
 Where the node's own daemon answers, jobs that the other has are of a machine that was the node before. They have been
 taken for lost, and no order reaches them: so the answer to that daemon waits for the check, and tells it to end them.
 Not so a step that the cluster counts on and the node's own daemon lacks: srun may have begun it at the old address.
@@ -100,7 +100,8 @@ class Doubts(msgspec.Struct):
     def successor(self, sent: Sent, node: Node) -> RegisterNode | None:
         """The word of a cloud instance that has begun elsewhere, where this shows that the one before it is gone."""
         other = self.hearsay.get(node.name)
-        if other is None or sent.reached or sent.has_machine or sent.task.kind not in (Kind.PING, Kind.REGISTER):
+        is_gone = self.is_overdue(node.name) if sent.reached else not sent.has_machine
+        if other is None or not is_gone or sent.task.kind not in (Kind.PING, Kind.REGISTER):
             return None
         return other if (other.startup or node.flags & NodeFlag.NO_RESPOND) and _is_elsewhere(other, node) else None
 

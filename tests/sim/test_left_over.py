@@ -74,6 +74,17 @@ def test_but_not_when_it_is_gone_or_the_node_down(has_machine, beats):
     assert site.node.address == ELSEWHERE[0]
 
 
+def test_nor_when_its_address_has_gone_to_another_nodes_daemon():
+    site = Site()
+    address, late = site.node.address, {"start_s": 2, "jobs": (), "reached_at": ELSEWHERE}
+    site.registers = False
+    site.beats(1, startup=True, **late)
+    assert site.node.address == address
+    site.beats(6, unheard=True, **late)
+    assert site.node.address == ELSEWHERE[0]
+    assert site.core.cluster.jobs[site.job_id].restarts == 1
+
+
 @pytest.mark.parametrize("own_has_it", [False, True])
 def test_a_step_that_is_counted_on_is_spared_where_the_nodes_own_daemon_lacks_it(own_has_it):
     job, doubts = Job(), Doubts()
