@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from flurm.bridge import releases
+from flurm.bridge.nodes import mixed
 from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count, tasks_on_nodes
 from flurm.bridge.nodes.for_all_nodes import for_all
 from flurm.bridge.nodes.identities import user_of, with_identity_told
@@ -20,6 +21,7 @@ from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups
+from flurm.config.addresses import is_loopback, named_to_others
 from flurm.config.records import Config
 from flurm.config.select_types import plugin_of_slurmd
 from flurm.core.jobs.defaults import with_cpus_of_a_task
@@ -62,6 +64,8 @@ def batch_launch(
     environment = [*_environment(job, blobs), *_of_parts(job, cluster)]
     if releases.counts_tasks_on_nodes(version):
         environment = _with(environment, "SLURM_TASKS_PER_NODE", tasks_on_nodes(job, cluster))
+    for name, value in mixed.variables(job, cluster).items():
+        environment = _with(environment, name, value)
     groups, repetitions = cpu_groups(job)
     memory = requested_memory(spec)
     array = job.array
@@ -146,9 +150,20 @@ def prolog_launch(
         slurm_cred=unsigned_or_token(with_identity_told(body, config), version, signer, now_s),
     )
     if (x11 := spec.x11) is not None:
-        record.x11, record.x11_alloc_host, record.x11_alloc_port = x11.nodes, spec.response_host, spec.notice_port
+        record.x11, record.x11_alloc_port = x11.nodes, spec.notice_port
+        record.x11_alloc_host = _host_of_salloc(job, cluster, config)
         record.x11_magic_cookie, record.x11_target, record.x11_target_port = x11.cookie, x11.target, x11.port
     return record
+
+
+def _host_of_salloc(job: Job, cluster: Cluster, config: Config) -> str | None:
+    """As the job's nodes reach it: one that has come over the loopback is on the controller's host."""
+    host, own = job.spec.response_host, config.own_address
+    if own is None or not is_loopback(host or ""):
+        return host
+    places = (each.address or each.hostname or each.name for each in map(cluster.nodes.get, job.node_names) if each)
+    is_all_here = all(each == "localhost" or is_loopback(each) for each in places)
+    return host if is_all_here else named_to_others(own.host, config)
 
 
 _APPEND = 1

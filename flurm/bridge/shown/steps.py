@@ -10,6 +10,7 @@ from functools import reduce
 from typing import Protocol
 
 from flurm.bridge import step_ids
+from flurm.bridge.nodes import mixed
 from flurm.bridge.nodes.credentials import sluid_of, tasks_on_nodes
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
@@ -255,6 +256,7 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         environment=[
             *(job.buffer.variables if job.buffer else ()),
             *([f"SLURM_JOB_LICENSES={job.spec.licenses}"] if job.spec.licenses else ()),
+            *(f"{name}={value}" for name, value in mixed.variables(job, cluster).items()),
             *(() if version else _of_tasks(job, cluster)),
         ],
         gid=spec.group_id,
