@@ -35,7 +35,7 @@ def _outside_of_jobs(monkeypatch):
 
 def parts_of(line, got=None):
     written = parts.agreed(parts.read(line.split()), VOICE)
-    return parts.within(written, got, 7, VOICE) if got else parts.alone(written, VOICE)
+    return parts.within(written, got, 7, VOICE, packs=False) if got else parts.alone(written, VOICE)
 
 
 def layout(nodes, *tids):
