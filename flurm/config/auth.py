@@ -86,14 +86,14 @@ def authority_of(
 
     ids: uid and gid that this process will have, where it is about to become somebody else.
     serves_users: users come to it with tokens, as to a controller.
-    is_a_node: it takes no tokens of users, whose key sites keep off their nodes.
+    is_a_node: it takes their tokens only if it has their key, which sites keep off their nodes.
     """
     slurm_user_uid = _uid_of(config.slurm_user)
     own_uid = os.getuid() if ids is None else ids[0]
     if config.auth_type == "none" and os.getuid() == 0:
         _check_that_root_may_believe_everybody(config)
     signer = signer_of(config, ids)
-    jwt_key, provider = (None, None) if is_a_node else (jwt_key_of(config), provider_of(config))
+    jwt_key, provider = (_jwt_key_at_hand(config), None) if is_a_node else (jwt_key_of(config), provider_of(config))
     return Authority(
         signer,
         launch_signer=_launch_signer(config, signer),
@@ -140,6 +140,11 @@ def jwt_key_of(config: Config) -> TokenKey | None:
         return None
     path = config.jwt_key or _usual_jwt_key(config)
     return _key_of(path, "jwt_key", may_create=config.jwt_key is None)
+
+
+def _jwt_key_at_hand(config: Config) -> TokenKey | None:
+    """As `jwt_key_of`, where that needs no file but one that is there to be read."""
+    return jwt_key_of(config) if os.access(config.jwt_key or _usual_jwt_key(config), os.R_OK) else None
 
 
 def provider_of(config: Config) -> ProviderFile | None:

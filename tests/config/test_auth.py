@@ -37,6 +37,16 @@ def test_without_a_word_munge_is_used_and_no_tokens_are_taken(tmp_path):
     assert authority.jwt_key is None and isinstance(authority.launch_key, MungeKey)
 
 
+@pytest.mark.parametrize("named", ["", 'jwt_key = "jwt_hs256.key"'])
+def test_a_node_takes_tokens_where_it_has_their_key_and_neither_needs_nor_makes_one(tmp_path, named):
+    key_file(tmp_path / "munge.key", b"m" * 64)
+    ours = config(tmp_path, f'munge_key = "munge.key"\nauth_alt_types = ["jwt"]\n{named}')
+    assert authority_of(ours, user_ids=lambda name: None, is_a_node=True).jwt_key is None
+    (tmp_path / "state").mkdir()
+    key_file(tmp_path / ("" if named else "state") / "jwt_hs256.key", b"j" * 32)
+    assert authority_of(ours, user_ids=lambda name: None, is_a_node=True).jwt_key.secret == b"j" * 32
+
+
 def test_auth_slurm_wants_the_key_that_is_named_and_launches_with_tokens(tmp_path):
     ours = config(tmp_path, 'auth_type = "slurm"\nslurm_key = "state/slurm.key"')
     with pytest.raises(ConfigError, match="slurm_key"):
