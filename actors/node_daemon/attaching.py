@@ -52,7 +52,8 @@ def attach(exchange: Exchange, system: NodeSystem) -> Response:
             return refuse(Errno.ESLURM_INVALID_JOB_ID, system)
         except OSError as error:  # it would never hear that the tasks have ended
             log.warning("sattach not noted in the spool", step=key.name, reason=str(error))
-            return refuse(error.errno or errno.EIO, system)
+            is_telling = error.errno != errno.EPERM  # that is for who is not let in
+            return refuse((is_telling and error.errno) or errno.EIO, system)
         pids = system.call(m.STEPS, m.Attach(key, (host, io_port), opening_for(plan, version, secret)), CALL_TIMEOUT_S)
     if not pids:
         return refuse(Errno.ESLURM_INVALID_JOB_ID, system)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import time
@@ -37,8 +38,9 @@ OPTIONS = (
 )
 ENDS_S = 10.0
 """How often it is asked whether the step is still there."""
-_OF_MISHAPS = range(1, Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR + 1)
-"""The system's own error numbers, and that of a node which is not reached: its tasks may well run."""
+_OF_MISHAPS = range(errno.EPERM + 1, Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR + 1)
+"""The system's own error numbers, and that of a node which is not reached: its tasks may well run. Who is not let in
+is told of no tasks, as by Slurm's sattach."""
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
