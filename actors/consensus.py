@@ -38,8 +38,8 @@ from flurm.storage.writer import LogWriter
 
 TICK_MS = 200
 """Time passes at least so often, also where nothing is due."""
-LAGS_ENTRIES = 1_000
-"""How far the state may be behind the log in a member that is to lead."""
+LAGS_ENTRIES = 200
+"""How far the state may be behind the log in a member that is to lead: so many are applied while it is elected."""
 RECOVER_PATIENCE_S = 5.0
 RECOVER_PATIENCE_OF_SEVERAL_S = 0.5
 """A member of several may come up while the others are away: it serves what it has, and is not in charge."""

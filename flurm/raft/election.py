@@ -8,8 +8,11 @@ A member that has heard of a leader within the shortest election timeout takes n
 4.2.3), unless that leader hands over. A leader that no majority has answered for an election timeout steps down
 (check-quorum, section 6.2), so that its clients look elsewhere and others may elect.
 
-With leases (``reads``) the second is a promise that leaders count on, and nothing but such a leader's own word breaks
-it: no crash, no newer term, no administrator.
+A member whose state lags could not serve as leader yet, and lets the others stand first. Where one does that cannot
+have its vote, for lack of entries, it stands at once in that one's place, gives it the entries, and hands over.
+
+With leases (``reads``), not to take part is a promise that leaders count on, and nothing but such a leader's own word
+breaks it: no crash, no newer term, no administrator.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from flurm.raft import quorum, replication
 from flurm.raft.member import Ballot, Following, Member
 from flurm.raft.messages import RequestVote, TimeoutNow, VoteReply
 from flurm.raft.records import HardState, Role
+from flurm.raft.transfer import pass_on
 
 
 def tick(me: Member) -> None:
@@ -34,17 +38,17 @@ def tick(me: Member) -> None:
         _ask(me, me.ballot)
 
 
-def ask_beforehand(me: Member) -> None:
+def ask_beforehand(me: Member, heir: str | None = None) -> None:
     """Hold a pre-vote for the next term: nothing is promised and nothing made durable."""
     if not may_stand(me) or me.installing:
         return
     me.follow(None)
-    me.ballot = Ballot(term=me.term + 1, pre=True, votes={me.member: True})
+    me.ballot = Ballot(term=me.term + 1, pre=True, heir=heir, votes={me.member: True})
     _ask(me, me.ballot)
     _count(me, me.ballot)
 
 
-def campaign(me: Member, transfer: bool = False) -> None:
+def campaign(me: Member, transfer: bool = False, heir: str | None = None) -> None:
     """Stand for election in a new term; votes are asked for once the own one is durable.
 
     Asked for earlier, a member could lose term, vote and the end of its log in a crash, stand again in the same term
@@ -56,7 +60,7 @@ def campaign(me: Member, transfer: bool = False) -> None:
     me.role = Role.CANDIDATE
     me.hard_state = HardState(term=me.term + 1, voted_for=me.member)
     me.following = Following(me.commit_index)
-    me.ballot = Ballot(term=me.term, pre=False, transfer=transfer, votes={})
+    me.ballot = Ballot(term=me.term, pre=False, transfer=transfer, heir=heir, votes={})
     me.arm_election()
     me.save_hard_state()
 
@@ -123,8 +127,12 @@ def request_vote(me: Member, request: RequestVote) -> None:
 
 def answer_beforehand(me: Member, request: RequestVote) -> None:
     """Say whether the vote would be given; a refusal carries the own term, which the sender may not know of."""
-    granted = request.term > me.term and takes_part(me, request) and log_is_current(me, request)
+    is_willing = request.term > me.term and takes_part(me, request)
+    granted = is_willing and log_is_current(me, request)
     me.send(request.sender, VoteReply(me.member, request.term if granted else me.term, granted, pre=True))
+    if is_willing and not granted and me.state_lags and me.role is Role.FOLLOWER and me.ballot is None:
+        me.arm_election()
+        ask_beforehand(me, heir=request.sender)
 
 
 def log_is_current(me: Member, request: RequestVote) -> bool:
@@ -187,8 +195,10 @@ def _count(me: Member, ballot: Ballot) -> None:
     outcome = quorum.joint_tally(me.voters, me.outgoing, ballot.votes)
     if outcome is quorum.Vote.WON:
         if ballot.pre:
-            campaign(me)
+            campaign(me, heir=ballot.heir)
         else:
             replication.become_leader(me)
+            if ballot.heir is not None and me.state_lags:
+                pass_on(me, ballot.heir)
     elif outcome is quorum.Vote.LOST:
         me.follow(None)

@@ -52,6 +52,8 @@ class Ballot(msgspec.Struct):
     term: int
     pre: bool
     transfer: bool = False
+    heir: str | None = None
+    """In whose place it stands, and to whom it hands over where it wins."""
     votes: dict[str, bool] = {}
     asked: bool = False
     ask_again_ms: int = 0

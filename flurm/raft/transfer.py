@@ -31,6 +31,12 @@ def begin(me: Member, event: TransferLeadership) -> None:
     me.transfer = Transfer(target, event.token, me.term, me.now_ms + me.timing.election_ms[1])
 
 
+def pass_on(me: Member, heir: str) -> None:
+    """Begin one that nobody has asked for, where it can be."""
+    if me.transfer is None and _problem(me, heir) is None:
+        begin(me, TransferLeadership(heir))
+
+
 def _problem(me: Member, target: str | None) -> str | None:
     if target is None:
         return "no other voter could lead"

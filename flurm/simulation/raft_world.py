@@ -149,7 +149,7 @@ class World:
         return done()
 
     def start(self, member: Member) -> None:
-        """Bring a member up with what is on its disk."""
+        """Bring a member up with what is on its disk; in every second life its state lags."""
         recovered = member.disk.recover()
         limits = Limits(
             kept_entries=self.plan.kept_entries,
@@ -168,6 +168,7 @@ class World:
         member.sending = {}
         self._check_snapshot(member)
         self.tell(member, recovered)
+        self.tell(member, v.StateLags(member.life % 2 == 0))
         self.tell(member, v.Tick(member.clock(self.now)))
 
     def crash(self, member: Member) -> None:

@@ -126,6 +126,68 @@ def test_a_member_whose_state_is_not_there_yet_lets_the_others_stand_first_and_s
     assert {to for to, _ in sends(server.handle(Tick(1_902)))} == {"b", "c"}, "the wait is as long as others' again"
 
 
+def without_leader_and_b_ahead(lagging):
+    cluster = Cluster("abc")
+    cluster.elect("a")
+    for name in lagging:
+        cluster.tell(name, StateLags(True))
+    cluster.run(60)
+    cluster.cut_off = {"c"}
+    cluster.propose("a", b"acknowledged")
+    cluster.deliver()
+    cluster.cut_off = {"a"}
+    return cluster
+
+
+def test_a_lagging_member_whose_log_is_the_longest_wins_for_the_one_that_stood_and_hands_over():
+    cluster = without_leader_and_b_ahead(lagging="b")
+    cluster.run(310)
+    assert set(cluster.leaders) - {"a"} == {"c"}, "within one election timeout"
+    assert cluster.hosts["c"].commands == [b"acknowledged"]
+
+
+def test_leadership_does_not_go_round_where_all_lag():
+    cluster = without_leader_and_b_ahead(lagging="bc")
+    cluster.run(1_000)
+    (leader,) = cluster.leaders
+    term = cluster[leader].term
+    cluster.run(5_000)
+    assert (cluster.leaders, cluster[leader].term) == ([leader], term)
+
+
+def about_to_win_for(heir):
+    server = member(hard_state=HardState(1), entries=[entry(1, 1)])
+    server.handle(StateLags(True))
+    server.handle(Received(RequestVote(heir, 2, last_index=0, last_term=0, pre=True)))
+    server.handle(Received(VoteReply("b", 2, granted=True, pre=True)))
+    server.handle(Appended(1, 1, HardState(2, "a")))
+    return server
+
+
+def test_a_lagging_member_does_not_hand_over_to_one_that_has_been_removed():
+    server = about_to_win_for("gone")
+    effects = server.handle(Received(VoteReply("b", 2, granted=True)))
+    assert BecameLeader(2) in effects and server.transfer is None
+    assert not any(isinstance(each, Reject) for each in effects), "nobody has asked who could be told"
+
+
+def test_a_lagging_member_leads_on_where_the_one_that_stood_dies_before_it_takes_over():
+    server = about_to_win_for("c")
+    server.handle(Received(VoteReply("b", 2, granted=True)))
+    assert (server.role, server.transfer.target) == (Role.LEADER, "c")
+    server.handle(Received(AppendReply("b", 2, True, 1)), 1_290)
+    server.handle(Tick(1_301))
+    assert (server.role, server.transfer) == (Role.LEADER, None)
+
+
+def test_a_lagging_member_that_hears_its_leader_does_not_stand_for_another():
+    server = member(hard_state=HardState(1), entries=[entry(1, 1)])
+    server.handle(StateLags(True))
+    server.handle(Received(AppendEntries("b", 1, 1, 1)))
+    asked = server.handle(Received(RequestVote("c", 2, last_index=0, last_term=0, pre=True)))
+    assert sends(asked) == [("c", VoteReply("a", 1, granted=False, pre=True))]
+
+
 def test_a_follower_knows_how_late_the_heartbeats_of_its_leader_have_been():
     server = member()
     for leader, term, at_ms in [("b", 1, 1_010), ("b", 1, 1_060), ("b", 1, 1_190), ("b", 1, 1_240)]:
