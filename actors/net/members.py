@@ -85,7 +85,7 @@ class Members:
         return self._carry_out(Wish("transfer", to)).leader or "nobody"
 
     def hand_over(self, patience_s: float, to: str | None = None) -> str | None:
-        """Where this controller leads, have another lead, else the one with most of the log; returns who does then.
+        """Where this controller leads, have another lead, else the one that is best fit to; returns who does then.
 
         None where it does not lead, is the only one, or nobody took over: raises nothing, and is over in `patience_s`.
         """

@@ -54,7 +54,7 @@ def remove(config_path: Path | None, name: str) -> None:
 @config_option
 @click.argument("name", required=False, callback=_named)
 def transfer_leadership(config_path: Path | None, name: str | None) -> None:
-    """Have the controller NAME lead, or whoever has most of the log."""
+    """Have the controller NAME lead, or whoever is best fit to."""
     source = f"consensus.transfer_leadership({name!r})" if name else "consensus.transfer_leadership()"
     show_result(read_config(config_path), source, False, timeout_s=CHANGE_S)
 

@@ -62,7 +62,7 @@ class Consensus:
         }
 
     def transfer_leadership(self, to: str | None = None) -> str:
-        """Hand leadership over to a member, or to whoever has most of the log."""
+        """Hand leadership over to a member, or to whoever is best fit to lead."""
         return self._change(lambda: self._leads(self._members.transfer(to)))
 
     def force_election(self) -> str:

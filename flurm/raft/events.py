@@ -102,7 +102,7 @@ class ChangeMembership(msgspec.Struct, frozen=True):
 
 
 class TransferLeadership(msgspec.Struct, frozen=True):
-    """Hand leadership over, to ``to`` or to whoever has most of the log; answered by ``TransferEnded`` or ``Reject``.
+    """Hand leadership over, to ``to`` or to whoever is best fit to lead; answered by ``TransferEnded`` or ``Reject``.
 
     Proposals are refused meanwhile. It is given up after an election timeout.
     """

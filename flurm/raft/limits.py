@@ -45,4 +45,4 @@ class Limits(msgspec.Struct, frozen=True):
     kept_entries: int = 5_000
     """How many entries before a snapshot stay in memory, for members that are a little behind."""
     learner_lag: int = 100
-    """A learner that lacks no more entries than this may become a voter."""
+    """A learner that lacks no more entries than this may become a voter, and a voter be preferred as successor."""

@@ -69,6 +69,8 @@ class AppendReply(Message, frozen=True, tag=True):
     round: int = 0
     machines: tuple[int, int] = (1, 1)
     """The oldest and the newest version of the state machine that the sender can do."""
+    state_lags: bool = False
+    """The sender could not serve as leader yet."""
 
 
 class InstallSnapshot(Message, frozen=True, tag=True):

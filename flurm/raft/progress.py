@@ -54,6 +54,7 @@ class Progress(msgspec.Struct):
     """The commit index in the last message to it."""
     machines: tuple[int, int] | None = None
     """The oldest and the newest version of the state machine that it can do, once it has said so in this term."""
+    state_lags: bool = False
     leaving_until_ms: int | None = None
     """It no longer belongs to the cluster and is told so until then."""
 

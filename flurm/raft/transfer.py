@@ -48,9 +48,16 @@ def _problem(me: Member, target: str | None) -> str | None:
 
 
 def best_successor(me: Member) -> str | None:
-    """The other voter that has most of the log, of those that answer; the one heard last among equals."""
+    """Of the other voters that answer, one that could serve at once; then by how much of the log it has, and when it
+    was heard."""
+
+    def fitness(name: str) -> tuple[bool, int, int]:
+        its = me.progress[name]
+        is_ready = not its.state_lags and me.commit_index - its.match_index <= me.limits.learner_lag
+        return is_ready, its.match_index, its.heard_ms
+
     voters = [name for name in sorted(me.voters & me.progress.keys()) if replication.answers(me, me.progress[name])]
-    return max(voters, key=lambda name: (me.progress[name].match_index, me.progress[name].heard_ms), default=None)
+    return max(voters, key=fitness, default=None)
 
 
 def tick(me: Member) -> None:

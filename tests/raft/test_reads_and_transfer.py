@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.raft.effects import Commit, ReadReady, Reject, RejectReason, Send, TransferEnded
-from flurm.raft.events import Campaign, Propose, Read, Received, Recovered, TransferLeadership
+from flurm.raft.events import Campaign, Propose, Read, Received, Recovered, StateLags, TransferLeadership
 from flurm.raft.limits import Limits
 from flurm.raft.messages import AppendEntries, RequestVote, TimeoutNow, VoteReply
 from flurm.raft.records import Configuration
@@ -127,6 +127,20 @@ def test_without_a_name_it_goes_to_who_has_most_of_the_log():
     transfer(cluster)
     cluster.deliver()
     assert cluster.leaders == ["c"]
+
+
+@pytest.mark.parametrize(("lacks", "successor"), [(0, "c"), (3, "c"), (4, "b")])
+def test_without_a_name_it_goes_to_one_whose_state_lags_only_where_the_others_lack_much(lacks, successor):
+    cluster = leader(limits=Limits(learner_lag=3))
+    cluster.tell("b", StateLags(True))
+    cluster.run(60)
+    cluster.cut_off = {"c"}
+    cluster.propose("a", *[b"x"] * lacks)
+    cluster.deliver()
+    cluster.cut_off = set()
+    transfer(cluster)
+    cluster.run(200)
+    assert cluster.leaders == [successor]
 
 
 def test_without_a_name_it_does_not_go_to_one_that_has_fallen_silent():
