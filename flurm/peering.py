@@ -77,6 +77,7 @@ class Peering:
     def join(self, system: ControllerSystem) -> None:
         """Begin to talk to the others, on behalf of this system."""
         self._system = system
+        self.peers.knows_members = lambda: system.env.published.consensus is not None
         self.peers.start()
 
     def watch(self) -> None:

@@ -112,6 +112,18 @@ def test_a_controller_that_is_no_member_is_refused(world, told):
     until(lambda: told("'c' is not a member"), "it was told")
 
 
+def test_a_controller_that_still_reads_its_log_calls_nobody_a_stranger(world, told):
+    a, b = world.member("a"), world.member("b")
+    b.peers.knows_members = lambda: False
+    world.acquaint(b)
+    world.acquaint(a, also={"b": "{}:{}".format(*b.address)})
+    until(lambda: told(""), "the caller has said that nobody is there")
+    assert not told("is not a member") and not a.is_connected_to("b")
+    b.peers.set_members({"a": "{}:{}".format(*a.address)})
+    b.peers.knows_members = lambda: True
+    until(lambda: a.is_connected_to("b"), "it is let in")
+
+
 def test_a_member_is_not_called_by_another_name(world, told):
     a, c = world.member("a"), world.member("c")
     world.acquaint(a, c, also={"b": "{}:{}".format(*c.address)})

@@ -40,12 +40,13 @@ class Door:
         own: Own,
         host: str,
         port: int,
-        members: Callable[[], frozenset[str]],
+        members: Callable[[], frozenset[str] | None],
         admit: Admit,
         *,
         in_each_family: bool = False,
     ) -> None:
-        """`admit` is called for everybody who is let in, in a thread that is its own. Raises OSError."""
+        """`admit` is called for everybody who is let in, in a thread that is its own. While `members` are not known,
+        callers are hung up on without a word. Raises OSError."""
         self._own = own
         self._members = members
         self._admit = admit
@@ -82,6 +83,9 @@ class Door:
                 if not self._closed:
                     self._own.complaints.tell("peer not accepted", str(error), reason=str(error))
                     time.sleep(ACCEPT_AGAIN_S)  # no descriptor is free: nothing to wait for
+                continue
+            if self._members() is None:
+                plain.close()
                 continue
             with self._guard:
                 self._make_room()
@@ -154,7 +158,7 @@ class Door:
             raise Stranger(f"it calls itself {hello.sender!r}, its certificate is of {name!r}")
         if hello.receiver != self._own.tls.member:
             raise Stranger(f"it wants {hello.receiver!r}, this is {self._own.tls.member!r}")
-        if name not in self._members():
+        if name not in (self._members() or ()):
             raise Stranger(f"{name!r} is not a member")
         if hello.oldest > VERSION or hello.newest < OLDEST:
             spoken = f"it speaks {hello.oldest} to {hello.newest}, this {OLDEST} to {VERSION}"

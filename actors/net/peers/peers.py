@@ -89,10 +89,13 @@ class Peers:
         self._peers: dict[str, _Peer] = {}
         self._guard = threading.Lock()
         self._started = self._closed = False
-        self._door = Door(
-            self._own, host, port, lambda: frozenset(self._peers), self._admitted, in_each_family=in_each_family
-        )
+        self.knows_members: Callable[[], bool] = lambda: True
+        """Whether it is known yet who belongs to the cluster: that stands in the log, which takes time to read."""
+        self._door = Door(self._own, host, port, self._members, self._admitted, in_each_family=in_each_family)
         self.address = self._door.address
+
+    def _members(self) -> frozenset[str] | None:
+        return frozenset(self._peers) if self.knows_members() else None
 
     def start(self) -> None:
         """Connect to the members, and let them in."""
