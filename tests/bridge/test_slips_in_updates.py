@@ -129,6 +129,13 @@ def test_enforced_limits_keep_a_user_from_moving_a_job_to_where_it_would_never_s
     assert moved("ANY", f"{partition},debug") is moved("NO", partition) is moved("ALL", partition, uid=0) is None
 
 
+def test_a_job_may_be_moved_to_a_partition_that_is_down_and_too_short_beside_one_that_fits():
+    site = Site("EnforcePartLimits=ALL", "PartitionName=off Nodes=ALL MaxTime=5 State=DOWN")
+    job = site.submit(minutes=25)
+    assert update(site, job, ALICE, partition="off").code is Refusal.INVALID_TIME_LIMIT
+    assert update(site, job, ALICE, partition="off,debug") == Done()
+
+
 def test_a_move_is_judged_with_all_else_that_changes():
     site = Site("EnforcePartLimits=ALL", *NARROW)
     job = site.submit(minutes=25)

@@ -58,3 +58,22 @@ def test_a_job_is_told_that_its_one_partition_lacks_its_node_or_wants_more(enfor
 )
 def test_what_breaks_no_limit_is_taken(rule, named, asked):
     assert refusal("ALL", rule, named, **asked) is None
+
+
+@pytest.mark.parametrize("named", ["p,debug", "debug,p"])
+@pytest.mark.parametrize(
+    ("rule", "asked", "code"),
+    [
+        ("Nodes=ALL MaxTime=5", {"time_limit": 10}, None),
+        ("Nodes=n1", {"num_tasks": 3, "min_cpus": 3}, None),
+        ("Nodes=ALL MaxNodes=1", ONE_OR_TWO, None),
+        ("Nodes=ALL MaxNodes=1", {"min_nodes": 2}, Refusal.INVALID_NODE_COUNT),
+        ("Nodes=ALL MinNodes=2", ONE_OR_TWO | {"max_nodes": 1}, Refusal.INVALID_NODE_COUNT),
+        ("Nodes=n1", {"req_nodes": "n2"}, Refusal.REQUESTED_NODES_NOT_IN_PARTITION),
+        ("Nodes=ALL MaxMemPerNode=200", {"pn_min_memory": 500}, Refusal.INVALID_TASK_MEMORY),
+    ],
+)
+def test_time_and_cpus_of_a_partition_that_is_down_keep_no_job_from_the_others(rule, asked, code, named):
+    assert refusal("ALL", f"{rule} State=DOWN", named, **asked) is code
+    assert refusal("ALL", rule, named, **asked) is not None
+    assert refusal("ALL", f"{rule} State=DOWN", "p", **asked) is not None

@@ -147,10 +147,11 @@ def _check_times(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     if cluster.settings.enforce_part_limits == "NO" or spec.time_limit_min is None:
         return None
     whole = entitlement.completed(cluster, spec)
-    limits = [terms_of(cluster, whole, n).relaxed(cluster.partitions[n]).max_time_min for n in whole.partitions]
-    fits = [spec.time_limit_min <= limit for limit in limits]
-    enough = any(fits) if cluster.settings.enforce_part_limits == "ANY" else all(fits)
-    return None if enough else Rejected(Refusal.INVALID_TIME_LIMIT)
+    partitions = [_partition_for(cluster, whole, name) for name in whole.partitions]
+    short = [each for each in partitions if each.max_time_min < spec.time_limit_min]
+    wanted, code = placement.wanted_of(whole), Refusal.INVALID_TIME_LIMIT
+    is_refused = len(short) == len(partitions) or any(_bars_from_all(cluster, wanted, each, code) for each in short)
+    return Rejected(code) if is_refused else None
 
 
 def _check_sizes(cluster: Cluster, command: SubmitJob) -> Rejected | None:
@@ -204,7 +205,7 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         if found is not None and found.reason is Reason.PARTITION_CONFIG and spec.min_cpus_per_node:
             found = _misfit_of_least_cpus(cluster, spec, name) or found
         if enforced != "NO" and (limit := _limit_broken(cluster, wanted, _partition_for(cluster, spec, name), found)):
-            if enforced == "ALL":
+            if _bars_from_all(cluster, wanted, _partition_for(cluster, spec, name), limit):
                 return Rejected(limit)
             refusals.append(Rejected(limit))
             continue
@@ -224,13 +225,26 @@ def check_move(cluster: Cluster, spec: JobSpec) -> Rejected | None:
     if enforced == "NO" or any(name not in cluster.partitions for name in spec.partitions):
         return None
     spec = entitlement.completed(cluster, spec)
-    refusals = [_limit_in(cluster, spec, _partition_for(cluster, spec, name)) for name in spec.partitions]
-    code = None if enforced == "ANY" and None in refusals else next(filter(None, refusals), None)
-    return None if code is None else Rejected(code)
+    wanted, partitions = placement.wanted_of(spec), [_partition_for(cluster, spec, name) for name in spec.partitions]
+    broken = [(each, limit) for each in partitions if (limit := _limit_in(cluster, wanted, each))]
+    if len(broken) < len(partitions):
+        broken = [(each, limit) for each, limit in broken if _bars_from_all(cluster, wanted, each, limit)]
+    return Rejected(broken[0][1]) if broken else None
 
 
-def _limit_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> Refusal | None:
-    wanted = placement.wanted_of(spec)
+def _bars_from_all(cluster: Cluster, wanted: placement.Wanted, partition: Partition, limit: Refusal) -> bool:
+    """Whether a limit that a job breaks in one partition keeps it out of its others too. Of a partition that is down
+    only memory, named nodes and the least number of nodes do."""
+    if cluster.settings.enforce_part_limits != "ALL":
+        return False
+    if partition.starts_jobs or cluster.machine_version < 2:
+        return True
+    if limit is Refusal.INVALID_NODE_COUNT:
+        return not partition.min_nodes <= wanted.min_nodes <= min(partition.max_nodes, partition.node_mask.bit_count())
+    return limit not in (Refusal.INVALID_TIME_LIMIT, Refusal.TOO_MANY_REQUESTED_CPUS)
+
+
+def _limit_in(cluster: Cluster, wanted: placement.Wanted, partition: Partition) -> Refusal | None:
     return _limit_broken(
         cluster, wanted, partition, placement.misfit(cluster, wanted, partition, known_layout(cluster))
     )
