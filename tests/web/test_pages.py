@@ -86,6 +86,20 @@ def test_a_blank_is_part_of_a_name_in_a_filter(stage, query, found):
     assert sorted(map(int, Visitor(stage.port).get(f"/?{query}").jobs)) == [ids[each] for each in found]
 
 
+@pytest.mark.parametrize(
+    ("query", "found"),
+    [("user=ann@lab", ["one"]), ("user=4711,Root", ["one", "two"]), ("user=root", []), ("account=Bio", ["one", "two"])],
+)
+def test_a_filter_takes_other_capitals_unless_they_are_somebody_elses_name(own_stage, query, found):
+    site = site_of()
+    for uid, owner, name in ((4711, "Ann@LAB", "job-one"), (4712, "Root", "job-two")):
+        site.start(user=uid, user_name=owner, name=name, account="bio", time_limit_min=30)
+    own_stage.show(site)
+    visitor = Visitor(own_stage.port)
+    for shown in (visitor.get(f"/?{query}"), planned(visitor, f"/timetable?{query}")):
+        assert sorted(set(re.findall(r"job-(one|two)", shown.text))) == found
+
+
 def test_the_address_sorts_either_way(stranger, busy):
     by_name = sorted(busy.cluster.jobs.values(), key=lambda job: (job.script.name, job.id))
     assert [int(each.partition("_")[0]) for each in stranger.get("/?sort=name").jobs] == [job.id for job in by_name]

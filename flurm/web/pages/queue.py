@@ -21,7 +21,7 @@ from flurm.web.pages import rows
 from flurm.web.pages.kinds import Kind
 from flurm.web.pages.visit import Trouble, Visit
 
-__all__ = ["GROUPS", "ORDERS", "Chosen", "choose"]
+__all__ = ["GROUPS", "ORDERS", "Chosen", "choose", "name_filter"]
 
 PAGE = 200
 PIECE = 2048
@@ -49,6 +49,11 @@ GROUPS: dict[str, Callable[[Job], bool]] = {
     "all": lambda job: True,
 }
 """What `state` may name, beside squeue's words."""
+_IS_OF: dict[str, Callable[[Job, str], bool]] = {
+    "user": rows.is_of,
+    "account": lambda job, name: name.lower() == (job.spec.account or "").lower(),
+    "partition": lambda job, name: name in job.possible_partitions,
+}
 
 
 class Chosen(NamedTuple):
@@ -83,15 +88,19 @@ def _state_filter(given: str) -> Callable[[Job], bool]:
     return lambda job: not codes.isdisjoint(map(job_state_compact, (job.state, job.state | int(job.flags))))
 
 
+def name_filter(query: Mapping[str, str]) -> Callable[[Job], bool]:
+    """Whether a job is of one of the users, of the accounts and of the partitions that an address names."""
+    tests = [
+        (fits, names)
+        for key, fits in _IS_OF.items()
+        if (names := {each.strip() for each in query.get(key, "").split(",")} - {""})  # names may have blanks
+    ]
+    return lambda job: all(any(fits(job, name) for name in names) for fits, names in tests)
+
+
 def _filtered(kinds: list[Kind], query: Mapping[str, str]) -> list[Kind]:
-    names: dict[str, Callable[[Job], Iterable[str | None]]] = {
-        "user": lambda job: (rows.user_of(job), str(job.spec.user_id)),
-        "account": lambda job: (job.spec.account,),
-        "partition": lambda job: job.possible_partitions,
-    }
-    for name, names_of in names.items():
-        if wanted := {each.strip() for each in query.get(name, "").split(",")} - {""}:  # names may have blanks
-            kinds = [kind for kind in kinds if not wanted.isdisjoint(names_of(kind.first))]
+    is_named = name_filter(query)
+    kinds = [kind for kind in kinds if is_named(kind.first)]
     if node := query.get("node"):
         kinds = [Kind(first, [job for job in jobs if node in job.node_names]) for first, jobs in kinds]
     if text := query.get("q", "").strip().casefold():

@@ -6,7 +6,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.shown.jobs import time_limit_min
 from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.states import job_state
-from flurm.bridge.users import user_name
+from flurm.bridge.users import uid_of, user_name
 from flurm.core.jobs.arrays import label, shown_id, tasks_of
 from flurm.core.jobs.targets import Target, describe
 from flurm.core.outcome import may_touch
@@ -16,7 +16,7 @@ from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
 
-__all__ = ["Row", "cpus_of", "gpus_of", "is_meant", "state_number", "url_of", "used_s", "user_of"]
+__all__ = ["Row", "cpus_of", "gpus_of", "is_meant", "is_of", "state_number", "url_of", "used_s", "user_of"]
 
 _TONES = {
     JobState.PENDING: "waits",
@@ -72,6 +72,13 @@ def url_of(job: Job) -> str:
 def user_of(job: Job) -> str:
     """Its owner's name, or his number."""
     return job.spec.user_name or user_name(job.spec.user_id) or str(job.spec.user_id)
+
+
+def is_of(job: Job, user: str) -> bool:
+    """Whether this is its owner's number or name. Accounting shows names in lower case, so other capitals will do
+    where they are nobody else's."""
+    owner, uid = user_of(job), job.spec.user_id
+    return user in (owner, str(uid)) or (user.lower() == owner.lower() and uid_of(user) in (None, uid))
 
 
 def state_number(job: Job) -> int:

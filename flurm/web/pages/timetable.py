@@ -12,7 +12,7 @@ from flurm.core.records.jobs import Job
 from flurm.sched.calendars import utc_offset_s
 from flurm.sched.replay import NO_END_S, end_of
 from flurm.web.pages import rows
-from flurm.web.pages.queue import PAGE
+from flurm.web.pages.queue import PAGE, name_filter
 from flurm.web.pages.visit import Visit
 from flurm.web.viewer import listed
 
@@ -42,14 +42,14 @@ async def gather(visit: Visit) -> None:
 
 
 def view(visit: Visit) -> dict[str, Any]:
-    """Of all users, or of `user`."""
-    context, foreseen, user = visit.context, visit.gathered["foreseen"], visit.query.get("user")
+    """Of all jobs, or of the users, accounts and partitions that the address names."""
+    context, foreseen, is_named = visit.context, visit.gathered["foreseen"], name_filter(visit.query)
     hours = visit.query["hours"] if visit.query.get("hours") in SPANS else "24"
     until_s = context.now_s + int(hours) * HOUR_S
     runs = [
         job
         for job in listed(context, foreseen.runs if foreseen else ())
-        if job.start_s < until_s and end_of(job) > context.now_s and (not user or user == rows.user_of(job))
+        if job.start_s < until_s and end_of(job) > context.now_s and is_named(job)
     ]
     runs.sort(key=lambda job: job.end_s if _runs_now(visit, job) else 0)  # what is planned first, as it begins
     seen = {node.name for node in visit.viewer.nodes(context)}
