@@ -145,6 +145,25 @@ def test_no_node_is_given_whole_that_has_more_cpus_than_the_partition_may_use():
     assert (site.job(first).node_names, site.states(second)) == (("small",), "PENDING")
 
 
+def with_threads(limit, counted="CR_CPU"):
+    node = "NodeName=two Sockets=1 CoresPerSocket=3 ThreadsPerCore=2 RealMemory=900"
+    return Site(f"SelectTypeParameters={counted}", node, f"PartitionName=p Nodes=two MaxCPUsPerNode={limit}")
+
+
+def test_a_job_may_have_all_of_a_limit_that_ends_within_a_core():
+    site = with_threads(5)
+    job = site.run(5, partition="p")
+    assert (site.job(job).allocation.shares[0].held.cpus, site.states(site.run(partition="p"))) == (5, "PENDING")
+
+
+def test_a_limit_that_ends_within_a_core_is_not_exceeded():
+    site, refused = with_threads(5), Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+    assert site.states(site.run(4, partition="p"), site.run(2, partition="p")) == "RUNNING PENDING"
+    assert site.submit(partition="p", **WHOLE) is refused
+    assert site.submit(partition="p", min_cpus_per_node=6, ntasks_per_socket=1) is refused
+    assert with_threads(5, "CR_Core").submit(5, partition="p") is refused
+
+
 def test_the_limit_of_a_socket_keeps_nobody_from_a_whole_node():
     site = site_with("MaxCPUsPerSocket=1 MaxCPUsPerNode=8", "NodeName=two Sockets=2 CoresPerSocket=4 RealMemory=900")
     assert site.states(site.run(partition="p", required_nodes="two", **WHOLE)) == "RUNNING"

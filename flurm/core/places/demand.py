@@ -150,9 +150,12 @@ def demand_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Demand:
     likes_near = bool(asks) and not wanted.bit_flags & DISABLE_BINDING
     is_bound = likes_near and bool(wanted.bit_flags & ENFORCE_BINDING or "enforce_binding_gres" in words)
     most_nodes = min([demand.max_nodes, *(min(e.in_all, wanted.num_tasks or e.in_all) for e in asks if e.in_all)])
+    quota = demand.quota
+    if quota is not None and "cr_cpu" in words and not demand.whole_nodes and demand.padded <= quota.per_node:
+        quota = quota._replace(by_threads=True)
     return msgspec.structs.replace(
-        demand, gres=asks, likes_near=likes_near, stays_near=is_bound, is_bound=is_bound, spared_cores=spared or 0,
-        fills_sockets=fills, goes_round=not fills and (wanted.cpus_per_task or 1) == 1,
+        demand, quota=quota, gres=asks, likes_near=likes_near, stays_near=is_bound, is_bound=is_bound,
+        spared_cores=spared or 0, fills_sockets=fills, goes_round=not fills and (wanted.cpus_per_task or 1) == 1,
         counts_threads="cr_cpu" in words, whole_sockets="cr_socket" in words,
         tasks_apart=wanted.ntasks_per_core == 1 and not wanted.overcommit,
         ceiling=partition.max_cpus_per_node if any(e.is_dealt and e.cpus_each for e in asks) else demand.ceiling,

@@ -22,17 +22,21 @@ class Quota(NamedTuple):
     partition: str
     per_node: int
     per_socket: int
+    by_threads: bool = False
+    """The job is charged for the threads that it asks for, and asks for no more than `per_node`."""
 
     def of(self, node: Node, free: int, used: int = 0) -> int:
         """Those free cores that they may have now, when they use these already; one that they share is no further
-        one. A limit below the threads of a core is a core."""
+        one. A limit below the threads of a core is a core, and so is what remains of one for a job that is alone and
+        goes by threads."""
         again, free = free & used, free & ~used
         if self.per_socket < UNLIMITED:
             most, cores = max(1, self.per_socket // node.cpus_per_core), free
             free = 0
             for socket in sockets_of(node):
                 free |= lowest(cores & socket, most - (used & socket).bit_count())
-        return again | lowest(free, max(1, self.per_node // node.cpus_per_core) - used.bit_count())
+        whole, rest = divmod(self.per_node, node.cpus_per_core)
+        return again | lowest(free, max(1, whole + bool(rest and self.by_threads and not used)) - used.bit_count())
 
 
 def quota_of(partition: Partition, *, whole_nodes: bool = False) -> Quota | None:
