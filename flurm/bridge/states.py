@@ -145,7 +145,7 @@ def _named(state: int) -> tuple[tuple[str, str], Marks]:
     if state & _NF.DRAIN:
         return (("DRAINING", "DRNG") if at_work or state & _NF.COMPLETING else ("DRAINED", "DRAIN")), _ALL
     if state & _NF.FAIL:
-        is_failing = base == _N.ALLOCATED or state & _NF.COMPLETING
+        is_failing = at_work or state & _NF.COMPLETING
         return (("FAILING", "FAILG") if is_failing else ("FAIL", "FAIL")), _SILENT
     if state & _NF.COMPLETING and base not in (_N.DOWN, _N.ALLOCATED):
         return ("COMPLETING", "COMP"), _ALL

@@ -140,3 +140,9 @@ def test_nodes_with_room_say_that_a_waiting_job_is_promised_them(version, shown)
     words = (node_state(with_use(each.node_state, each.alloc_cpus, each.cpus), compact=True) for each in every)
     assert " ".join(words).lower() == shown
     assert one_node_response(site.cluster, "n2", version, 0, lambda _: None).node_array == every[1:2]
+
+
+@pytest.mark.parametrize(("cpus_used", "shown"), [(0, "FAIL"), (1, "FAILG"), (2, "FAILG")])
+def test_a_node_is_failing_while_any_of_its_cpus_is_in_use(cpus_used, shown):
+    state = state_word(Node("n1", 0, state=NodeState.IDLE, flags=NodeFlag.FAIL))
+    assert node_state(with_use(state, cpus_used, 2), compact=True) == shown
