@@ -139,6 +139,11 @@ def test_a_transaction_names_the_limits_that_it_has_changed_and_no_others(office
 
 
 @thorough_only
+def test_without_a_header_the_script_is_printed_as_it_was_submitted(office):
+    assert office.does("flurm sacct -nB -j 1") == "#!/bin/sh\necho 'it'\n"
+
+
+@thorough_only
 def test_a_job_that_was_cancelled_before_it_began_has_waited_until_then(office):
     assert office.does("flurm sacct -nP -j 4 -o reserved") == "01:00:00\n"
 

@@ -103,7 +103,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
             return Printer("sacct", options, controller()).listed(Dbd.DBD_GET_JOBS_COND, jobs)
         if options.keys() & {"batch_script", "env_vars"}:
-            _show_texts(jobs, is_script="batch_script" in options)
+            _show_texts(jobs, is_script="batch_script" in options, is_bare="noheader" in options)
         else:
             lines = (Line(job, step, asked, unit) for job in jobs for step in [None] * job.show_full + job.steps)
             table.show(columns, lines, options)
@@ -254,8 +254,9 @@ def _reason(word: str) -> str:
     raise ValueError(f"Unrecognized job reason value: {word}")
 
 
-def _show_texts(jobs: list[wire.DbJob], *, is_script: bool) -> None:
+def _show_texts(jobs: list[wire.DbJob], *, is_script: bool, is_bare: bool) -> None:
     title = "Batch Script for {}" if is_script else "Environment used for {} (must be batch to display)"
     for job in jobs:
-        lines = title.format(job_name(job)), "-" * 80, (job.script if is_script else job.env) or "NONE\n", ""
+        text = (job.script if is_script else job.env) or "NONE\n"
+        lines = (text,) if is_bare else (title.format(job_name(job)), "-" * 80, text, "")
         sys.stdout.buffer.write("\n".join(lines).encode(errors="surrogateescape"))
