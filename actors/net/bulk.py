@@ -8,7 +8,6 @@ import structlog
 
 from flurm.raft.effects import SendChunk
 from flurm.raft.messages import InstallSnapshot
-from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageError
 from flurm.storage.layout import Store
 
@@ -31,7 +30,7 @@ def send_chunk(effect: SendChunk, member: str, store: Store, peers: Any) -> None
             term=effect.term,
             index=piece.snapshot.index,
             index_term=piece.snapshot.term,
-            configuration=piece.snapshot.configuration or Configuration(),
+            configuration=piece.snapshot.configuration or effect.configuration,
             offset=piece.offset,
             data=piece.data,
             done=piece.done,

@@ -221,7 +221,8 @@ class Members:
         if wish.what == "add":
             _check_address(wish.address)
             if wish.member in now.voters:
-                raise Refused(f"{wish.member} is a member already")
+                self._tell_all(now)
+                raise Refused(f"{wish.member} is a member already; if it has waited to be added, it is told so now")
             if self._peers is None:
                 raise Refused(
                     f"{self._member} has started without a certificate, and so talks to no other controller: give it "
@@ -239,6 +240,13 @@ class Members:
             check_those_left(voters, self.status(), self._system.env.config.raft_election_timeout[1])
         learners = tuple(name for name in now.learners if name != wish.member)
         return ChangeMembership(voters, learners, {n: a for n, a in now.addresses.items() if n != wish.member})
+
+    def _tell_all(self, members: Configuration) -> None:
+        """Those who found a cluster have its members from their files alone. One of them that was started with
+        `raft_bootstrap = false` takes itself for a newcomer, and never stands for election, until the log says
+        otherwise. Raises OtpError."""
+        if len(members.voters) > 1:
+            self._system.call(CONSENSUS, ChangeMembership(members.voters, members.learners, repeats=True), PATIENCE_S)
 
     def _check_log_of(self, member: str, address: str) -> None:
         if foreign_log.is_foreign(self._system.env, self.status, member, address):

@@ -114,6 +114,7 @@ class SendChunk(msgspec.Struct, frozen=True):
 
     Where that one is gone, send the newest from its beginning. A snapshot that is being sent should be kept until
     another one is sent to that member, or a slow transfer would begin anew with every snapshot taken meanwhile.
+    ``configuration`` goes with a snapshot that names no members, as that of a cluster of one.
     """
 
     to: str
@@ -121,6 +122,7 @@ class SendChunk(msgspec.Struct, frozen=True):
     index: int
     offset: int
     round: int = 0
+    configuration: Configuration = Configuration()
 
 
 class TakeSnapshot(msgspec.Struct, frozen=True):

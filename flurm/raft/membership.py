@@ -69,7 +69,7 @@ def _problem(me: Member, event: ChangeMembership) -> str:
     unreachable = (voters | learners) - addresses.keys()
     if addresses and unreachable:
         return f"nobody knows where {min(unreachable)} listens: give its address"
-    if _target(me, event) == me.configuration:
+    if _target(me, event) == me.configuration and not event.repeats:
         return "the cluster has these members already"
     return _unfit(me, event)
 

@@ -199,7 +199,7 @@ def send_chunk(me: Member, name: str, progress: Progress) -> None:
         sent = progress.snapshot = SnapshotSent(me.snapshot_index)
     if not sent.in_flight and answers(me, progress):
         sent.in_flight, sent.sent_ms = True, me.now_ms
-        me.effects.append(SendChunk(name, me.term, sent.index, sent.offset, me.round))
+        me.effects.append(SendChunk(name, me.term, sent.index, sent.offset, me.round, me.configurations[0][1]))
 
 
 def _want_snapshot(me: Member) -> None:

@@ -18,7 +18,7 @@ from flurm.otp import CallTimeout
 from flurm.raft.events import ChangeMembership
 from flurm.storage import backup
 from tests.application.controllers import running, until
-from tests.application.three import Three
+from tests.application.three import NAMES, Three
 from tests.thorough import thorough_only
 
 
@@ -70,6 +70,38 @@ def test_one_that_has_run_alone_grows_with_its_jobs_also_where_it_has_moved_mean
     finally:
         for each in started:
             each.stop()
+
+
+@thorough_only
+@pytest.mark.parametrize("has_snapshot", [False, True], ids=["with its log alone", "with a snapshot"])
+def test_one_that_is_told_of_the_others_before_they_are_added_gets_two_that_can_lead(tmp_path, has_snapshot):
+    three = Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100)
+
+    def start(name, *known, **settings):
+        shutil.rmtree(tmp_path / name / "state/tls")
+        path = three.prepare(name, known, **settings)
+        three.controllers[name] = Application(load(path), path)
+        three.controllers[name].start()
+
+    try:
+        start("c1", "c1")
+        job = three.client("c1").submit("true", priority=0)
+        Backups(three.controllers["c1"].system).create(str(tmp_path / "backup"))
+        three.controllers["c1"].stop()
+        if has_snapshot:
+            backup.restore(tmp_path / "backup", tmp_path / "c1/state", True)
+        start("c1", *NAMES)
+        for name in ("c2", "c3"):
+            start(name, *NAMES, raft_bootstrap=False)
+        until(lambda: three.controllers["c1"].system.env.published.in_charge)
+        with pytest.raises(Refused, match="c2 is a member already"):
+            Members(three.controllers["c1"].system).add("c2", three.raft_address("c2"))
+        until(lambda: all(each.system.env.published.members.voters == NAMES for each in three.controllers.values()))
+        three.controllers["c1"].stop()
+        until(lambda: three.leader("c2") in ("c2", "c3"))
+        until(lambda: job in three.controllers["c2"].system.env.published.cluster.jobs)
+    finally:
+        three.__exit__()
 
 
 @thorough_only
