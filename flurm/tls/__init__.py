@@ -6,7 +6,7 @@
 
 from flurm.tls.files import Bundle, CertificateError, describe, read_authority, write
 from flurm.tls.making import Authority, Description, Issued, issue, new_authority, renew
-from flurm.tls.names import controller_uri, parse_uri
+from flurm.tls.names import controller_uri, is_same_cluster, parse_uri
 
 __all__ = [
     "Authority",
@@ -16,6 +16,7 @@ __all__ = [
     "Issued",
     "controller_uri",
     "describe",
+    "is_same_cluster",
     "issue",
     "new_authority",
     "parse_uri",

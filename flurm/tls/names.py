@@ -30,3 +30,8 @@ def parse_uri(uri: str) -> tuple[str, str, str] | None:
         case [cluster, kind, name]:
             return unquote(cluster), kind, unquote(name)
     return None
+
+
+def is_same_cluster(certified: str, configured: str) -> bool:
+    """Whether a certificate is of this cluster: the capitals of ClusterName are dropped when slurm.conf is read."""
+    return certified.lower() == configured.lower()

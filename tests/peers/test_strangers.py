@@ -77,6 +77,14 @@ def test_another_clusters_certificate_is_refused_even_of_the_same_authority(worl
     until(lambda: told("of cluster 'other', expected 'test'"), "it was told")
 
 
+def test_the_clusters_name_may_have_the_capitals_that_slurm_conf_gives_it(world, monkeypatch):
+    monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://Test/controller/{name}")
+    b = lonely(world)
+    connection = world.call_in(b.address, world.files("a"))
+    greet(connection, hello())
+    assert wire.read_frame(connection, time.monotonic() + 5)
+
+
 def test_a_certificate_that_is_not_a_controllers_is_refused(world, told, monkeypatch):
     b = lonely(world)
     monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://test/node/{name}")

@@ -14,7 +14,7 @@ import msgspec
 from actors.net.joining import messages
 from actors.net.joining.messages import Answer, Join, TooLong
 from actors.net.joining.tokens import Claims
-from flurm.tls.names import parse_uri
+from flurm.tls.names import is_same_cluster, parse_uri
 
 PATIENCE_S = 60.0
 """How long a controller may take to be there: at boot all machines of a site come up together."""
@@ -82,5 +82,5 @@ def _check(connection: ssl.SSLSocket, cluster: str) -> None:
     """Only a controller of the cluster gets to see the token. Raises OSError."""
     names: Any = (connection.getpeercert() or {}).get("subjectAltName", ())
     found = [parse_uri(value) for kind, value in names if kind == "URI"]
-    if not any(each is not None and each[:2] == (cluster, "controller") for each in found):
+    if not any(each is not None and each[1] == "controller" and is_same_cluster(each[0], cluster) for each in found):
         raise OSError(f"its certificate is not that of a controller of cluster {cluster}")

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from flurm.config import TlsFiles
-from flurm.tls import CertificateError, parse_uri
+from flurm.tls import CertificateError, is_same_cluster, parse_uri
 from flurm.tls.files import read_certificate, read_certificates
 from flurm.tls.making import Description
 
@@ -74,7 +74,7 @@ class Tls:
     def _checked(self) -> Description:
         certificate = read_certificate(Path(self.files.certificate))
         said = Description.of(certificate)
-        if (said.kind, said.cluster, said.name) != ("controller", self.cluster, self.member):
+        if (said.kind, said.name) != ("controller", self.member) or not is_same_cluster(said.cluster, self.cluster):
             whose = f"{said.kind or 'something else'} {said.name} of cluster {said.cluster}".replace("  ", " ")
             expected = f"controller {self.member} of cluster {self.cluster}"
             raise CertificateError(f"{self.files.certificate} is the certificate of {whose}, expected {expected}")
@@ -101,7 +101,7 @@ class Tls:
         names: Any = certificate.get("subjectAltName", ())
         uris = [value for kind, value in names if kind == "URI"]
         cluster, kind, name = next((found for uri in uris if (found := parse_uri(uri))), ("", "", ""))
-        if cluster != self.cluster:
+        if not is_same_cluster(cluster, self.cluster):
             raise Stranger(f"its certificate is of cluster {cluster!r}, expected {self.cluster!r}")
         if kind != "controller" or not name:
             raise Stranger(f"its certificate is not a controller's: {', '.join(uris)}")
