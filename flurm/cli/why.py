@@ -54,12 +54,18 @@ def _tell(name: str, controller: Controller) -> None:
         click.echo(_why(job, controller))
 
 
-def _why(job: JobInfo, controller: Controller) -> str | None:
+def _why(job: JobInfo, controller: Controller) -> str:
+    """In the controller's words. Slurm's has none, and refuses the question about a job that is not pending."""
     asked = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
     try:
         if job.job_id != NO_RECORD:  # which would ask about a new job
-            return controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked).job_submit_user_msg
+            answer = controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked)
+            if answer.job_submit_user_msg:
+                return answer.job_submit_user_msg
     except Refused as error:
-        if error.number != Errno.ESLURM_INVALID_JOB_ID or not jobs.is_over(job):
+        is_forgotten = error.number == Errno.ESLURM_INVALID_JOB_ID and jobs.is_over(job)
+        if not is_forgotten and error.number != Errno.ESLURM_DISABLED:
             raise
+    if jobs.is_pending(job):
+        return f"Job {jobs.job_id_text(job)} waits: {jobs.reason(job)}."
     return f"Job {jobs.job_id_text(job)} does not wait: it is {states.job_state(job.job_state)}."

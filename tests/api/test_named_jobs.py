@@ -122,6 +122,17 @@ def test_an_array_that_is_over_is_not_told_by_one_of_its_tasks(controller):
     assert said(why, "12_[3-5]") == ["Job 12_[3-5] does not wait: of its tasks 1 CANCELLED, 1 COMPLETED, 1 FAILED."]
 
 
+@pytest.mark.parametrize(
+    ("name", "line"), [("12_7", "Job 12_7 waits: Priority."), ("30", "Job 30_1 does not wait: it is RUNNING.")]
+)
+def test_why_tells_reason_or_state_where_slurmctld_has_no_words(controller, monkeypatch, name, line):
+    def as_slurmctld(_, __, job):
+        return wire.WillRunResponse() if job.job_id == 12 else refusing(Errno.ESLURM_DISABLED)()
+
+    monkeypatch.setattr(controller, "fetch", as_slurmctld)
+    assert said(why, name) == [line]
+
+
 def test_why_goes_on_behind_a_job_that_it_cannot_tell_of(controller, monkeypatch):
     monkeypatch.setattr(controller, "fetch", refusing(Errno.ESLURM_ACCESS_DENIED))
     result = CliRunner().invoke(why.command, ["99", "12_7", "12_5"], catch_exceptions=False)
