@@ -18,6 +18,7 @@ from flurm.cli.common import NotRunning, alone, ask, evaluate, json_option, read
 from flurm.cli.daemons.daemon import DaemonError, User, keep_files_from_others
 from flurm.cli.main import config_option
 from flurm.config import Config
+from flurm.config.nearby import site_without_state
 from flurm.storage import backup, trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import replacing
@@ -91,6 +92,9 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
     config = read_config(config_path)
     keep_files_from_others()
     try:
+        sites = site_without_state(config) if config_path is None else None
+        if sites is not None and backup.check(file).cluster == sites.cluster_name:
+            config = sites
         manifest = backup.restore(file, Path(config.state_dir), force, alone(config), hold=hold)
     except StorageError as error:
         raise click.ClickException(str(error)) from error

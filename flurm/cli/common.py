@@ -25,6 +25,8 @@ from flurm.config.nearby import (
     names_its_cluster,
     of_slurmctld,
     others_slurm_conf,
+    passed_over,
+    starter_of,
 )
 from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
@@ -59,6 +61,11 @@ def read_config(path: Path | None, *, to_start: bool = False) -> Config:
         raise click.ClickException(
             f"the state in {config.state_dir} is that of {sites.cluster_name}, whose nodes and controllers stand in "
             f"{sites.slurm_conf}: start it with `slurmctld`, or name that file as slurm_conf in {config.source}"
+        )
+    if to_start and path is None and (sites := passed_over(config)) is not None:
+        raise click.ClickException(
+            f"this host has the state of {sites.cluster_name}, the cluster of {sites.slurm_conf}: start it with "
+            "`slurmctld`. Another cluster beside it takes a flurm.toml, named by --config"
         )
     return config
 
@@ -189,12 +196,12 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
     if pid := _holder_of(config):
         return NotRunning(
             f"process {pid} has {config.state_dir}, and no socket there: a controller that is starting or ending."
-            f" If that stays, its socket was removed: `kill {pid}`, then `flurm start`; running jobs go on"
+            f" If that stays, its socket was removed: `kill {pid}`, then `{starter_of(config)}`; running jobs go on"
         )
     if host := started_elsewhere(config):
         return NotRunning(
             f"the controller on {config.state_dir} was started on {host}, and not stopped: run this there."
-            " If it has ended, start one with `flurm start`"
+            f" If it has ended, start one with `{starter_of(config)}`"
         )
     if _is_roots(config):
         return NotRunning(
@@ -208,7 +215,7 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
             " After a `flurm start` your jobs would go to a cluster of your own"
         )
     return NotRunning(
-        f"no controller is running on {config.state_dir}; start one with `flurm start`"
+        f"no controller is running on {config.state_dir}; start one with `{starter_of(config)}`"
         " (or give the --config that the running one was started with)"
     )
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 __all__ = ["COMMANDS", "run"]
 
 COMMANDS = tuple(ABOUT)
-_NOBODY = "No controller answers at {}: `flurm start` starts one, `flurm doctor` looks for the reason."
+_NOBODY = "No controller answers at {}: {}`flurm doctor` looks for the reason."
 _TELLING_TIMES = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
@@ -41,8 +41,10 @@ def run(name: str, argv: list[str]) -> int:
     controller = _Once()
     status = _run(name, argv, controller)
     if status and (hint := for_people(_NOBODY)) and controller.found is not None and controller.found.is_silent:
+        from flurm.config.nearby import is_others
+
         where = ", ".join(f"{host}:{port}" for host, port in controller.found.addresses)
-        print(hint.lstrip().format(where), file=sys.stderr)
+        print(hint.lstrip().format(where, "" if is_others() else "`flurm start` starts one, "), file=sys.stderr)
     return status
 
 

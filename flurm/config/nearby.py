@@ -14,6 +14,7 @@ The user's own state directory lies in his home, which may hang. Where there is 
 his own runs, it is passed over then.
 """
 
+import contextlib
 import os
 import re
 import sys
@@ -34,6 +35,7 @@ __all__ = [
     "CONTROL_SOCKET",
     "SENT_FILE",
     "USERS_SOCKET",
+    "is_others",
     "is_slurm_conf",
     "is_started",
     "load_controllers",
@@ -42,6 +44,9 @@ __all__ = [
     "names_its_cluster",
     "of_slurmctld",
     "others_slurm_conf",
+    "passed_over",
+    "site_without_state",
+    "starter_of",
 ]
 
 CLIENT_CONF = "slurm.conf"
@@ -92,8 +97,42 @@ def load_controllers(named: Path | None = None) -> Config:
         return sites
     if named or own.slurm_conf is not None or is_started(own.state_dir) or (sites := _sites()) is None:
         return own
-    is_meant = is_started(sites.state_dir) or not _has_state(own)
+    is_meant = is_started(sites.state_dir) or not _has_run(own)
     return sites if sites.state_dir != own.state_dir and _has_state(sites) and is_meant else own
+
+
+def passed_over(own: Config) -> Config | None:
+    """Return the site whose controller is on this machine, where to start `own`, which nobody has asked for by a file,
+    would begin an empty cluster in its place. Raises ConfigError."""
+    if names_its_cluster(own) or _has_run(own):
+        return None
+    meant = load_controllers()
+    return meant if meant.state_dir != own.state_dir else None
+
+
+def site_without_state(own: Config) -> Config | None:
+    """Return the site that has this host as a controller, for who may make its state here, where `own` is what nobody
+    has asked for or run."""
+    if names_its_cluster(own) or own.slurm_conf is not None or _has_run(own) or (sites := _sites()) is None:
+        return None
+    may_write = os.geteuid() == 0 or os.access(Path(sites.state_dir).parent, os.W_OK)
+    return sites if may_write and is_controller_here(sites) else None
+
+
+def starter_of(config: Config) -> str:
+    """Return the command that starts this controller: flurm.toml does not name the slurm.conf of a `slurmctld`."""
+    with contextlib.suppress(ConfigError):
+        if config.slurm_conf is not None and load(config.source, role=Role.COMMAND).slurm_conf is None:
+            return "slurmctld"
+    return "flurm start"
+
+
+def is_others() -> bool:
+    """Whether a user's jobs go to a cluster that `flurm start` would not start."""
+    try:
+        return others_slurm_conf(load(find_file(), role=Role.COMMAND)) is not None
+    except ConfigError:
+        return True
 
 
 def load_this_hosts(named: Path | None = None) -> Config:
@@ -144,6 +183,10 @@ def others_slurm_conf(own: Config) -> Path | None:
 
 def _has_state(config: Config) -> bool:
     return os.access(f"{config.state_dir}/raft", os.R_OK)
+
+
+def _has_run(config: Config) -> bool:
+    return _has_state(config) and _is_in_use(config.state_dir)
 
 
 def _slurm_conf(state_dir: str) -> Path | None:

@@ -8,29 +8,30 @@ from pathlib import Path
 
 import click
 import pytest
+from click.testing import CliRunner
 
-from flurm.cli import flurmd, slurmd
-from flurm.cli.common import read_config
+from flurm.cli import backup, flurmd, slurmd
+from flurm.cli.common import ask, read_config
 from flurm.cli.daemons import node
 from flurm.cli.doctor.place import Place
 from flurm.config import ConfigError, load, nearby
 from flurm.config.drop_in import load_drop_in
 from flurm.config.nearby import CONTROL_SOCKET, load_controllers, load_nearest
+from flurm.storage.backup import create_from
+from tests.application.controllers import running, until
+from tests.thorough import thorough_only
 
-HAS = {"nothing": (), "stopped": ("raft",), "runs": ("raft", CONTROL_SOCKET)}
+HAS = {
+    "nothing": (),
+    "did not start": ("raft",),
+    "stopped": ("raft/hard_state",),
+    "runs": ("raft/hard_state", CONTROL_SOCKET),
+}
 
 
-@pytest.mark.parametrize(
-    ("own", "sites", "meant"),
-    [
-        ("nothing", "nothing", "own"),
-        ("nothing", "stopped", "sites"),
-        ("stopped", "stopped", "own"),
-        ("stopped", "runs", "sites"),
-        ("runs", "runs", "own"),
-    ],
-)
-def test_a_controller_that_slurmctld_has_started_is_found_by_its_slurm_conf(tmp_path, monkeypatch, own, sites, meant):
+@pytest.fixture
+def host_with(tmp_path, monkeypatch):
+    """Makes this a host with a site's slurm.conf, and with what the user's and the site's state directories have."""
     conf, loading = tmp_path / "slurm.conf", sys.modules["flurm.config.load"]
     conf.write_text(f"ClusterName=c\nSlurmctldHost=localhost\nStateSaveLocation={tmp_path}/sites\n")
     monkeypatch.delenv("FLURM_CONF", raising=False)
@@ -38,10 +39,68 @@ def test_a_controller_that_slurmctld_has_started_is_found_by_its_slurm_conf(tmp_
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "own"))
     monkeypatch.setattr(loading, "STANDARD_FILES", ())
     monkeypatch.setattr(loading, "MACHINE_STATE", str(tmp_path / "own/flurm"))
-    for whose, how in (("own", own), ("sites", sites)):
-        for name in HAS[how]:
-            (tmp_path / whose / "flurm" / name).mkdir(parents=True)
+
+    def make(own, sites):
+        for whose, how in (("own", own), ("sites", sites)):
+            for name in HAS[how]:
+                (tmp_path / whose / "flurm" / name).mkdir(parents=True)
+
+    return make
+
+
+@pytest.mark.parametrize(
+    ("own", "sites", "meant"),
+    [
+        ("nothing", "nothing", "own"),
+        ("nothing", "stopped", "sites"),
+        ("did not start", "stopped", "sites"),
+        ("stopped", "stopped", "own"),
+        ("stopped", "runs", "sites"),
+        ("runs", "runs", "own"),
+    ],
+)
+def test_a_controller_that_slurmctld_has_started_is_found_by_its_slurm_conf(tmp_path, host_with, own, sites, meant):
+    host_with(own, sites)
     assert Path(load_controllers().state_dir) == tmp_path / meant / "flurm"
+
+
+@pytest.mark.parametrize("own", ["nothing", "did not start"])
+@pytest.mark.parametrize("sites", ["stopped", "runs"])
+def test_flurm_start_begins_no_empty_cluster_in_the_place_of_a_sites(host_with, own, sites):
+    host_with(own, sites)
+    with pytest.raises(click.ClickException, match="start it with `slurmctld`"):
+        read_config(None, to_start=True)
+
+
+@pytest.mark.parametrize(("own", "sites"), [("nothing", "nothing"), ("stopped", "stopped"), ("stopped", "runs")])
+def test_flurm_start_goes_on_with_a_cluster_of_ones_own_beside_a_sites(tmp_path, host_with, own, sites):
+    host_with(own, sites)
+    assert Path(read_config(None, to_start=True).state_dir) == tmp_path / "own/flurm"
+
+
+def test_flurm_start_begins_one_that_is_named_beside_a_sites(tmp_path, host_with):
+    host_with("nothing", "stopped")
+    (tmp_path / "trial.toml").write_text("[flurm]\n")
+    assert read_config(tmp_path / "trial.toml", to_start=True).slurm_conf is None
+
+
+@thorough_only
+@pytest.mark.parametrize(("name", "meant"), [("c", "sites"), ("another", "own")])
+def test_a_sites_backup_is_restored_where_slurmctld_looks_also_on_a_new_disk(tmp_path, host_with, name, meant):
+    conf = tmp_path / "slurm.conf"
+    conf.write_text(conf.read_text().replace("localhost", f"{socket.gethostname().partition('.')[0]}(127.0.0.1)"))
+    (tmp_path / "sites").mkdir()
+    with running(tmp_path) as old:
+        until(lambda: old.system.env.published.in_charge)
+    create_from(Path(old.config.state_dir), tmp_path / "backup", name)
+    done = CliRunner().invoke(backup.restore, [str(tmp_path / "backup")], catch_exceptions=False)
+    assert [each.parts[-3] for each in tmp_path.glob("*/flurm/raft")] == [meant], done.output
+
+
+def test_a_site_whose_controller_is_stopped_is_advised_to_start_slurmctld(host_with):
+    host_with("nothing", "stopped")
+    with pytest.raises(click.ClickException, match="start one with `slurmctld`"):
+        ask(read_config(None), "/api/status")
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from flurm.cli.catalogue import entry_of
 from flurm.client.help import ABOUT
 from flurm.client.main import _without_config
 from protocol import native
+from tests.application.controllers import free_ports
 
 PYTHONS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|flurm\.\w+\.|Errno")
 
@@ -57,6 +58,14 @@ def test_commands_with_slurms_names_add_hints_at_a_terminal_alone(flurm, monkeyp
     seen = flurm(*typed.split()).err
     assert (slurms in piped, hint in piped, slurms in seen, hint in seen) == (True, False, True, True), seen
     assert not PYTHONS.search(seen)
+
+
+def test_a_user_whose_site_does_not_answer_is_not_advised_to_start_a_cluster(flurm, monkeypatch):
+    (port,) = free_ports(1)
+    Path("slurm.conf").write_text(f"ClusterName=c\nSlurmctldHost=localhost\nSlurmctldPort={port}\nAuthType=auth/none\n")
+    monkeypatch.setattr(type(sys.stderr), "isatty", lambda _: True, raising=False)
+    seen = flurm("squeue", "--config", "slurm.conf").err
+    assert "`flurm doctor`" in seen and "flurm start" not in seen
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.nodes import load_nodes
 from flurm.config.load import MACHINE_STATE
-from flurm.config.nearby import is_started
+from flurm.config.nearby import is_started, starter_of
 from flurm.console.visible import visible
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.errno import Errno
@@ -28,13 +28,12 @@ def check(place: Place) -> Iterator[Finding]:
     """Findings about the cluster."""
     is_silent = all(each.refusal and each.refusal.unreachable for each in place.answers)
     if is_silent and place.status is None and len(place.addresses) == 1 and not place.is_node_alone:
+        start = f"`{starter_of(place.config)}`"
         if host := started_elsewhere(place.config):
-            yield warning(f"the controller was started on {host}, and not stopped", "ask there, or `flurm start`")
+            yield warning(f"the controller was started on {host}, and not stopped", f"ask there, or {start}")
             return
         if is_started(place.config.state_dir):
-            yield warning(
-                "the controller has ended without being stopped", f"see {place.config.log_dir}; `flurm start`"
-            )
+            yield warning("the controller has ended without being stopped", f"see {place.config.log_dir}; {start}")
             return
         if place.meant.slurm_conf is None or place.meant.slurm_conf.startswith((place.config.state_dir, MACHINE_STATE)):
             yield note("no controller runs", "`flurm start`")
