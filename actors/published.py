@@ -106,6 +106,8 @@ class Published:
     """Whether this controller has reached no majority for a while, and so sends clients elsewhere."""
     recent_until_s: float = float("inf")
     """Until when, on the monotonic clock, `cluster` is no more than a moment old (`actors.net.lateness`)."""
+    has_other_files: bool = False
+    """Whether this controller's files, when it last read them, said something else than it goes by."""
     clocks: Clocks = Clocks()
     """Of who watches the peers (`flurm.console.clocks`)."""
     members: Configuration = Configuration()

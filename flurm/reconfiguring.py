@@ -82,12 +82,15 @@ class Reconfiguring:
     def follow(self) -> None:
         """The cluster was configured by another controller: read our own files, and go by them if they say the same."""
         with self._running:
-            cluster = self._system.env.published.cluster
+            published, before = self._system.env.published, self._system.env.reading
+            cluster = published.cluster
             try:
                 reading = self._read()
             except Exception as error:
+                published.has_other_files = True
                 log.error("configuration of the cluster not followed: own files are refused", reason=str(error))
                 return
+            published.has_other_files = before is not None and reading.fingerprint != before.fingerprint
             source = reading.config.slurm_conf or reading.config.source or "defaults"
             if is_stale(reading, cluster):
                 log.error(
@@ -121,7 +124,7 @@ class Reconfiguring:
                 log.warning("takes a restart of this controller", key=change.key, now=change.old, then=change.new)
         if env.reading is None or reading.config.log_level != env.reading.config.log_level or env.log_level_set:
             LEVELS.set(reading.config.log_level)
-        env.log_level_set = False
+        env.log_level_set = env.published.has_other_files = False
         env.config, env.reading = in_force(before, reading.config), reading
         users.keep_groups_for(env.config.group_update_time)
         client_conf.write(env.config)

@@ -72,7 +72,9 @@ class Configurations:
 
     def _own(self) -> str:
         reading = self._env.reading
-        return reading.fingerprint if reading is not None else ""
+        if reading is None:
+            return ""
+        return f"changed/{reading.fingerprint}" if self._env.published.has_other_files else reading.fingerprint
 
     def with_other_keys(self, members: tuple[str, ...]) -> list[str]:
         """Those that sign with another key than this controller, as far as they say."""
