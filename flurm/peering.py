@@ -17,6 +17,7 @@ from actors.names import CONSENSUS
 from actors.net import blob_exchange, configurations, foreign_log, forwarding, introductions, members, proposals
 from actors.net.configurations import Configurations
 from actors.net.forwarding import ForwardedConnection
+from actors.net.founding import Founding
 from actors.net.gate import Gate
 from actors.net.introductions import Introductions
 from actors.net.lateness import Lateness
@@ -86,11 +87,11 @@ class Peering:
         system, published = self._system, self._system.env.published
         gate = Gate(self._config.member_name, self._listener, self.peers, published)
         others = Introductions(self.peers, published, lambda told: system.cast(CONSENSUS, told))
-        watchers = Lateness(published), gate, others, OddKey(system), ClockWatch(system)
+        watchers = Lateness(published), gate, others, OddKey(system), ClockWatch(system), Founding(system, self.peers)
         gate.look()
         helper("looks whether clients are served", lambda: self._watch(watchers)).start()
 
-    def _watch(self, watchers: tuple[Lateness, Gate, Introductions, OddKey, ClockWatch]) -> None:
+    def _watch(self, watchers: tuple[Lateness, Gate, Introductions, OddKey, ClockWatch, Founding]) -> None:
         while not self._closed.wait(WATCH_S if self._listener.is_open else OPEN_S):
             for each in watchers:
                 each.look()

@@ -49,6 +49,11 @@ def serve(published: Published, answer: Answer) -> None:
     answer(_encoder.encode(Introduction(status.last_term, status.last_index, status.configuration.addresses)))
 
 
+def ask(peers: Peers, name: str) -> Introduction:
+    """Who belongs to the cluster, as another controller has it. Raises PeerError, msgspec.DecodeError."""
+    return _introductions.decode(peers.call(name, CALL, b"", ASK_S))
+
+
 class Introductions:
     """Asks the others whenever no leader has been heard of for a while; `look` from one thread."""
 
@@ -77,6 +82,6 @@ class Introductions:
             if not peer.lanes["call"].connected:
                 continue
             try:
-                self._tell(_introductions.decode(self._peers.call(name, CALL, b"", ASK_S)))
+                self._tell(ask(self._peers, name))
             except (PeerError, msgspec.DecodeError):
                 continue  # one that is just leaving, or of a release that does not tell

@@ -133,6 +133,8 @@ class Member:
         self.disk_holds_more = False
         self.configurations: list[tuple[int, Configuration]] = []
         self.configuration = Configuration()
+        self.origin = configuration
+        """What holds where neither log nor snapshot names members."""
         self.waiting: dict[int, Waiting] = {}
         self.waiting_bytes = 0
         self.ballot: Ballot | None = None

@@ -105,3 +105,5 @@ class Status(msgspec.Struct, frozen=True):
     """So much is committed as far as this member has heard; it may lack the end of it."""
     last_term: int = 0
     """Of the entry at `last_index`."""
+    has_stored_members: bool = True
+    """`configuration` is from the log or a snapshot, and not the one that the server was made with."""

@@ -102,6 +102,7 @@ class RaftServer(Member):
             longest_silence_ms=self.longest_silence_ms,
             known_commit=max(self.commit_index, self.following.leader_commit),
             last_term=self.log.last_term,
+            has_stored_members=self.configuration is not self.origin,
         )
 
     @property

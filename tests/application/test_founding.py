@@ -1,0 +1,54 @@
+"""Controllers that have their members from their files alone."""
+
+import time
+
+from actors.net import founding
+from actors.net.members import Members
+from tests.application.controllers import until
+from tests.application.three import NAMES, Three
+from tests.thorough import thorough_only
+
+CALM = {"raft_election_timeout": [500, 1000], "raft_heartbeat_interval": 100}
+
+
+def status(three, name):
+    return Members(three.controllers[name].system).status()
+
+
+@thorough_only
+def test_a_founder_that_is_restarted_with_only_itself_in_its_file_stays_a_member(tmp_path):
+    with Three(tmp_path, **CALM) as three:
+        until(lambda: status(three, "c3").has_stored_members and status(three, "c3").durable_index)
+        three.controllers["c3"].stop()
+        path = three.controllers["c3"].config_path
+        path.write_text(
+            path.read_text().partition("controllers =")[0] + 'controllers = [{ name = "c3", host = "127.0.0.3" }]\n'
+        )
+        three.start_again("c3")
+        until(lambda: three.leader("c3") == "c1")
+        assert three.controllers["c3"].system.env.published.members.voters == NAMES
+        assert three.client("c3").submit("true", priority=0) + 1 == three.client("c1").submit("true", priority=0)
+
+
+@thorough_only
+def test_a_wrong_address_of_a_founder_is_mended_in_the_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(founding, "AGAIN_S", 0.1)
+    three = Three(tmp_path, **CALM)
+    paths = [each.config_path for each in three.controllers.values()]
+    right = [path.read_text() for path in paths]
+    try:
+        for path, text in zip(paths[:2], right, strict=False):
+            path.write_text(text.replace('host = "127.0.0.3" }', 'host = "127.0.0.9" }'))
+        for name in NAMES:
+            three.start_again(name)
+        until(lambda: three.leader("c1") in ("c1", "c2"))
+        time.sleep(1)
+        assert not status(three, "c1").has_stored_members
+        for name, path, text in zip(NAMES[:2], paths, right, strict=False):
+            three.controllers[name].stop()
+            path.write_text(text)
+            three.start_again(name)
+        until(lambda: all(status(three, name).has_stored_members for name in NAMES))
+        assert status(three, "c1").configuration.addresses["c3"] == three.raft_address("c3")
+    finally:
+        three.__exit__()
