@@ -23,6 +23,7 @@ from flurm.core.records.tables import put_node
 from flurm.core.recovery import outstanding
 from protocol import messages as wire
 from protocol.constants import MessageType, ReadyBit
+from protocol.errno import Errno
 from protocol.job_reasons import JobReason
 from protocol.versions import Version
 from tests.bridge.test_steps import context
@@ -182,3 +183,20 @@ def test_a_job_that_slurmd_does_not_list_may_wait_for_its_prolog(other, is_lost)
     known = context(world.cluster, config=Config(prolog=case["prolog"]))
     world.do(reports.register(record, dataclasses.replace(known, now_s=world.now_s + case["after_s"])).command)
     assert world.job(job_id).restarts == is_lost
+
+
+@pytest.mark.parametrize("state", ["drain", "fail", "down"])
+@pytest.mark.parametrize("told_by", ["prolog", "registration", "epilog"])
+def test_a_script_that_takes_its_node_out_before_it_fails_keeps_its_own_reason(state, told_by):
+    world, job_id = started()
+    world.do(c.UpdateNode(now_s=1001, user_id=ROOT, names="n1", state=state, reason="disk check"))
+    if told_by == "prolog":
+        record = wire.PrologComplete(job_id=job_id, node_name="n1", prolog_rc=1)
+        world.do(reports.prolog_complete(record, context(world.cluster, uid=ROOT)).command)
+    elif told_by == "registration":
+        told = wire.NodeRegistration(node_name="n1", cpus=2, real_memory=1000, status=Errno.ESLURMD_PROLOG_FAILED)
+        world.do(reports.register(told, context(world.cluster)).command)
+    else:
+        world.kill(job_id)
+        world.do(c.EpilogDone(now_s=1002, job_id=job_id, node="n1", return_code=256))
+    assert (world.node("n1").reason, world.node("n1").is_schedulable) == ("disk check", False)

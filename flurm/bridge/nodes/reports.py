@@ -27,6 +27,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.jobs import step_tree
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
+from flurm.core.nodes.registration import LOST_REASONS
 from flurm.core.outcome import is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
@@ -94,7 +95,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
         return for_jobs(TakeFutureNode(host, address, facts, record.dynamic_feature, now_s=context.now_s))
     jobs = tuple(sorted({step.job_id for step in record.step_id if _shows_its_job(step, name, context)}))
     is_unheard = bool(record.flags & OF_FLURM and record.flags & UNHEARD)
-    joins = _joins(name, record, context)
+    joins, unfit = _joins(name, record, context), _own_reason(cluster.nodes.get(name)) or PROLOG_ERROR
     return for_jobs(
         RegisterNode(
             now_s=context.now_s,
@@ -109,12 +110,17 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             joins=joins,
             reached_at=_reached_at(name, record, context),
             labels=_labels(record) if cluster.machine_version >= 2 else {},
-            drain_reason=PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,
+            drain_reason=unfit if record.status in _PROLOG_FAULTS else None,
             found=node_gres.found_in(record.gres_info, context.version)
             if context.cluster.machine_version >= 2
             else None,
         )
     )
+
+
+def _own_reason(node: Node | None) -> str | None:
+    """Why somebody has taken the node out, as a Prolog does before it fails: that says more than its failure."""
+    return node.reason if node is not None and node.is_out and node.reason not in LOST_REASONS else None
 
 
 def _lists_since_s(name: str, record: wire.NodeRegistration, context: Context) -> int:
@@ -331,8 +337,8 @@ def prolog_complete(record: wire.PrologComplete, context: Context) -> Mapped:
         return Done()
     if not record.prolog_rc:
         return for_jobs(PrologDone(job.id, name, now_s=context.now_s)) if job and job.preparing else Done()
-    command = UpdateNode(now_s=context.now_s, user_id=context.uid, names=name, state="drain", reason=PROLOG_ERROR)
-    return for_jobs(command)
+    reason = None if _own_reason(context.cluster.nodes[name]) else PROLOG_ERROR
+    return for_jobs(UpdateNode(now_s=context.now_s, user_id=context.uid, names=name, state="drain", reason=reason))
 
 
 def step_complete(record: wire.StepComplete, context: Context) -> Mapped:

@@ -29,6 +29,7 @@ from flurm.core.jobs import accounts, allocators, open_times, step_ends
 from flurm.core.jobs.dependents import before_forgetting, ends_unsatisfied, look_again
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
+from flurm.core.nodes.barred import is_barred
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places import licenses
 from flurm.core.policy import precedence, usage
@@ -123,15 +124,15 @@ def launch_failed(cluster: Cluster, job: Job, now_s: int, reason: Reason = Reaso
     return requeue(cluster, again, now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
 
 
-def drained(node: Node, reason: str, now_s: int) -> Node:
-    """A node that gets no further job, for a fault of its own; a reason that it was drained for before stays."""
-    if node.flags & NodeFlag.DRAIN:
+def drained(cluster: Cluster, node: Node, reason: str, now_s: int) -> Node:
+    """A node that gets no further job, for a fault of its own; a reason that it was taken out for before stays."""
+    if is_barred(cluster, node):
         return node
     return node.with_(flags=node.flags | NodeFlag.DRAIN, reason=reason, reason_s=now_s, reason_uid=0)
 
 
 def _drain(cluster: Cluster, name: str, reason: str, now_s: int) -> Cluster:
-    return put_node(cluster, drained(cluster.nodes[name], reason, now_s)).with_(nodes_changed_s=now_s)
+    return put_node(cluster, drained(cluster, cluster.nodes[name], reason, now_s)).with_(nodes_changed_s=now_s)
 
 
 def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
@@ -353,7 +354,7 @@ def epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
     if node is not None and command.job_id in node.lost:
         node = node.with_(lost=tuple(job_id for job_id in node.lost if job_id != command.job_id))
         if command.return_code and node.state is not NodeState.DOWN and cluster.machine_version >= 2:
-            node = drained(node, EPILOG_FAILED, command.now_s)
+            node = drained(cluster, node, EPILOG_FAILED, command.now_s)
             cluster = cluster.with_(nodes_changed_s=command.now_s)
         cluster = put_node(cluster, node)
     if node is None or job is None or not job.completing >> node.index & 1:

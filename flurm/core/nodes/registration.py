@@ -26,9 +26,10 @@ from flurm.core.records.occupancy import vacate
 from flurm.core.records.tables import put, put_node
 
 NOT_RESPONDING = "Not responding"
+LOST_REASONS = (NOT_RESPONDING, "Node unexpectedly rebooted")
+"""Those that nobody has given, and that pass when the node is back."""
 _ASK_AGAIN_S = 60
 """A node is asked again within this time, whatever its clock says."""
-_LOST_REASONS = (NOT_RESPONDING, "Node unexpectedly rebooted")
 
 
 def register(cluster: Cluster, command: RegisterNode) -> Outcome:
@@ -53,12 +54,10 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     if fault is None and command.found not in (None, node.found) and (command.found or node.found or node.gres):
         drain_reason = drain_reason or equipment.loss(node, command.found or ())
         node, cluster = node.with_(found=command.found), cluster.with_(shape_version=cluster.shape_version + 1)
+    if fault is None and node.flags & NodeFlag.INVALID_REG and cluster.machine_version >= 2:
+        node = _valid_again(node)
     if fault is not None:
-        node = node.with_(
-            state=NodeState.IDLE if node.state is NodeState.UNKNOWN else node.state,
-            flags=node.flags | NodeFlag.DRAIN | NodeFlag.INVALID_REG,
-            reason=fault, reason_s=command.now_s, reason_uid=cluster.settings.slurm_user_id,
-        )  # fmt: skip
+        node = _invalid(cluster, node, fault, command.now_s)
     elif reboots.is_away(node, command.facts.boot_s):
         pass  # it has not gone down yet
     elif node.flags & NodeFlag.REBOOT_ISSUED:
@@ -68,7 +67,7 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     if before is not None and before.facts is None and cluster.machine_version >= 2:
         node = _arrived(node)
     if drain_reason is not None:
-        node = lifecycle.drained(node, drain_reason, command.now_s)
+        node = lifecycle.drained(cluster, node, drain_reason, command.now_s)
     if not node.last_busy_s:
         node = node.with_(last_busy_s=command.now_s)
     lost, died = steps.lost_on(cluster, node, command), steps.died_on(cluster, node, command)
@@ -127,21 +126,39 @@ def _fault(node: Node, command: RegisterNode) -> str | None:
     if facts.cpus < node.cpus:
         return f"Low socket*core*thread count, Low CPUs (reported:{facts.cpus} < configured:{node.cpus})"
     if facts.real_memory_mib < node.real_memory_mib:
-        share = 100 * facts.real_memory_mib / max(1, node.real_memory_mib)
+        share = 100
         return f"Low RealMemory (reported:{facts.real_memory_mib} < {share:.2f}% of configured:{node.real_memory_mib})"
     if facts.tmp_disk_mib < node.tmp_disk_mib:
         return f"Low TmpDisk (reported:{facts.tmp_disk_mib} < configured:{node.tmp_disk_mib})"
     return None if command.found is None else equipment.fault(node, command.found)
 
 
+def _invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
+    """A node that is drained for what it lacks."""
+    was_drained = node.flags & NodeFlag.DRAIN and (node.stays_drained or not node.flags & NodeFlag.INVALID_REG)
+    return node.with_(
+        state=NodeState.IDLE if node.state is NodeState.UNKNOWN else node.state,
+        flags=node.flags | NodeFlag.DRAIN | NodeFlag.INVALID_REG,
+        stays_drained=bool(was_drained) and cluster.machine_version >= 2,
+        reason=fault, reason_s=now_s, reason_uid=cluster.settings.slurm_user_id,
+    )  # fmt: skip
+
+
+def _valid_again(node: Node) -> Node:
+    """It lacks nothing any more. Whatever else keeps it out of service goes on, and so does its last reason."""
+    over = NodeFlag.INVALID_REG | (NodeFlag.NONE if node.stays_drained else NodeFlag.DRAIN)
+    node = node.with_(flags=node.flags & ~over, stays_drained=False)
+    return node if node.is_out else node.with_(reason=None, reason_s=0)
+
+
 def _revived(cluster: Cluster, node: Node) -> Node:
-    if node.flags & NodeFlag.INVALID_REG:
+    if node.flags & NodeFlag.INVALID_REG:  # in version 1
         node = node.with_(flags=node.flags & ~(NodeFlag.INVALID_REG | NodeFlag.DRAIN), reason=None, reason_s=0)
     if node.state is NodeState.UNKNOWN or (node.state is NodeState.FUTURE and cluster.machine_version >= 2):
         return node.with_(state=NodeState.IDLE)
     if node.state is NodeState.DOWN:
         back = cluster.settings.return_to_service
-        if back == 2 or (back == 1 and node.reason in _LOST_REASONS):
+        if back == 2 or (back == 1 and node.reason in LOST_REASONS):
             kept = is_barred(cluster, node)
             return node.with_(
                 state=NodeState.IDLE, reason=node.reason if kept else None, reason_s=node.reason_s if kept else 0

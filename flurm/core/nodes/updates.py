@@ -26,6 +26,7 @@ from flurm.core.records.triggers import TriggerKind
 
 RESUME_IN_TIME = "resume_in_time"
 """The order for nodes whose ResumeAfter is over."""
+_BACK_IN_SERVICE = ("undrain", "resume", "idle", RESUME_IN_TIME)
 _ONE_EACH = ("address", "hostname", "instance_id", "instance_type")
 _RESUMABLE = TAKEN_OUT | NodeFlag.POWERING_DOWN
 
@@ -65,7 +66,8 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
             if isinstance(changed, Refusal):
                 if cluster.machine_version < 2:
                     return rejected(cluster, changed)
-                reply = Rejected(changed)
+                is_lacking = node.flags & NodeFlag.INVALID_REG and command.state in _BACK_IN_SERVICE
+                reply = Rejected(changed, f"{name} has to register with all that is configured" if is_lacking else None)
                 continue
             cluster, more = changed
             effects.extend(more)
@@ -96,8 +98,17 @@ def _each_its_own(changes: dict[str, object], count: int) -> dict[str, list[str]
 
 
 def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Cluster, tuple[Effect, ...]] | Refusal:
+    is_invalid = node.flags & NodeFlag.INVALID_REG and cluster.machine_version >= 2
+    # One that is powered down could not register otherwise: no job would have it powered up.
+    if is_invalid and command.state in _BACK_IN_SERVICE and not (node.sleep or node.is_off):
+        if command.state != RESUME_IN_TIME:
+            return Refusal.INVALID_NODE_STATE
+        node = _resumed(reboots.dropped(node))
+        node = node.with_(flags=node.flags | NodeFlag.DRAIN, stays_drained=False)
+        return put_reshaped(cluster, node, command.now_s), (PingNodes((node.name,)),)
     match command.state:
         case "drain":
+            node = node.with_(stays_drained=True) if is_invalid else node
             node = node.with_(flags=node.flags & ~NodeFlag.POWER_DRAIN | NodeFlag.DRAIN)
             node = node.with_(flags=node.flags & ~NodeFlag.FAIL) if cluster.machine_version >= 2 else node
         case "undrain":
@@ -136,7 +147,7 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
             return Refusal.INVALID_NODE_STATE
     stays_down = node.state is NodeState.DOWN and cluster.machine_version >= 2
     takes_reason = command.reason is not None and (command.state == "undrain" or cluster.machine_version < 2)
-    if command.state in ("undrain", "resume", "idle", RESUME_IN_TIME) and not (takes_reason or stays_down):
+    if command.state in _BACK_IN_SERVICE and not (takes_reason or stays_down):
         node = node.with_(reason=None, reason_s=0, reason_uid=0xFFFFFFFE)
     return put_reshaped(cluster, node, command.now_s), (PingNodes((node.name,)),)
 

@@ -125,6 +125,8 @@ class Node(Record, frozen=True):
     """Address and host name that a CLOUD node has again when its instance is ended; None: it was given no others."""
     given_state: str | None = None
     """The state that the configuration gave it when that was last read; None: not known."""
+    stays_drained: bool = False
+    """With INVALID_REG: whether it is drained for something else as well, which a valid registration does not end."""
 
     def __post_init__(self) -> None:
         if type(self.system_cores) is not Mask:
