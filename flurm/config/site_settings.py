@@ -132,6 +132,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     cloud_reg_addrs: bool = False
     idle_on_node_suspend: bool = False
     max_powered_nodes: int | None = None
+    node_reg_mem_percent: float | None = None
     requeue_on_resume_failure: bool = False
     keep_part_info: bool = False
     keep_part_state: bool = False

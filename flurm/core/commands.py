@@ -469,6 +469,8 @@ class RegisterNode(Command, frozen=True):
     """Address and host name of a CLOUD node that is wherever it has been started."""
     labels: dict[str, str] = {}
     """What a daemon was started with (`slurmd --instance-id`), by the node's fields."""
+    least_memory_percent: float = 100.0
+    """With less of its configured memory the node is drained."""
     unheard: bool = False
     """Whether the daemon registers only because no controller has spoken to it. The log never has this."""
     sender: str = ""

@@ -117,3 +117,22 @@ def test_a_node_is_shown_with_the_suspend_time_that_holds_for_it():
     shown = {info.name: info.suspend_time for info in listed}
     assert (shown["far"], shown["other"]) == (500, site.cluster.settings.power.suspend_time_s)
     assert one_node_response(site.cluster, "far", NEWEST, site.now_s, lambda _: None).node_array[0].suspend_time == 500
+
+
+@pytest.mark.keys("SlurmctldParameters.node_reg_mem_percent")
+@pytest.mark.parametrize(
+    ("state", "percent", "least_mib"),
+    [("CLOUD", "", 900), ("UNKNOWN", "", 1000), ("CLOUD", "100", 1000), ("CLOUD", "75", 750), ("UNKNOWN", "97.5", 975)],
+)
+def test_how_little_of_its_memory_a_node_may_register_with(state, percent, least_mib):
+    line = percent and f"SlurmctldParameters=node_reg_mem_percent={percent}"
+    site = Cloud(f"NodeName=far State={state} RealMemory=1000", line)
+
+    def reason_with(memory_mib):
+        record = wire.NodeRegistration(node_name="far", cpus=1, real_memory=memory_mib)
+        site.do(ask(MessageType.MESSAGE_NODE_REGISTRATION_STATUS, record, at(site)).command.with_(now_s=site.now_s))
+        return site.node("far").reason
+
+    assert reason_with(least_mib) is None
+    low = f"Low RealMemory (reported:{least_mib - 1} < {least_mib / 10:.2f}% of configured:1000)"
+    assert reason_with(least_mib - 1) == low

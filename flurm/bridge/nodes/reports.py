@@ -111,11 +111,20 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             reached_at=_reached_at(name, record, context),
             labels=_labels(record) if cluster.machine_version >= 2 else {},
             drain_reason=unfit if record.status in _PROLOG_FAULTS else None,
+            least_memory_percent=_least_memory_percent(name, context),
             found=node_gres.found_in(record.gres_info, context.version)
             if context.cluster.machine_version >= 2
             else None,
         )
     )
+
+
+def _least_memory_percent(name: str, context: Context) -> float:
+    """SlurmctldParameters=node_reg_mem_percent. A cloud's machine has a little less than its type says."""
+    if context.cluster.machine_version < 2:
+        return 100.0
+    node = context.cluster.nodes.get(name)
+    return context.config.node_reg_mem_percent or (90.0 if node is not None and node.flags & NodeFlag.CLOUD else 100.0)
 
 
 def _own_reason(node: Node | None) -> str | None:

@@ -4,6 +4,7 @@ They are read here and nowhere else. Slurm lets any word pass; `flurm check-conf
 any case; a comma inside square brackets does not separate.
 """
 
+import re
 from collections.abc import Iterator
 
 import msgspec
@@ -40,11 +41,18 @@ def _lifespan(text: str) -> object:
     raise ValueError("expected a number of seconds")
 
 
+def _percent(text: str) -> object:
+    if re.fullmatch(r"\d+(\.\d*)?", text) and 0 < float(text) <= 100:
+        return float(text)
+    raise ValueError("expected a number above 0, up to 100")
+
+
 FLAG = Kind("", lambda _: True)
 SECONDS = Kind("seconds", v.integer(0, 999_999_999))
 COUNT = Kind("number", v.integer(0, 0xFFFFFFFF))
 LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
+_PERCENT = Kind("percent", _percent)
 _SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, MAX_SCRIPT_BYTES))
 _LINE_SIZE = Kind("bytes, up to 1 MiB", v.integer(1, 1 << 20))
 
@@ -137,6 +145,7 @@ PARAMETERS = (
     *(Parameter("SlurmctldParameters", name, FLAG, name)
       for name in ("cloud_dns", "cloud_reg_addrs", "disable_triggers", "idle_on_node_suspend", "user_resv_delete")),
     Parameter("SlurmctldParameters", "max_powered_nodes", COUNT, "max_powered_nodes", "any number may be"),
+    Parameter("SlurmctldParameters", "node_reg_mem_percent", _PERCENT, "node_reg_mem_percent", "the default holds"),
     *_all("SlurmctldParameters", "power_save_interval power_save_min_interval", State.ACCEPTED,
           "nodes are looked at every second"),
     Parameter("SlurmctldParameters", "enable_configless", FLAG, "enable_configless"),

@@ -125,8 +125,7 @@ def _fault(node: Node, command: RegisterNode) -> str | None:
     facts = command.facts
     if facts.cpus < node.cpus:
         return f"Low socket*core*thread count, Low CPUs (reported:{facts.cpus} < configured:{node.cpus})"
-    if facts.real_memory_mib < node.real_memory_mib:
-        share = 100
+    if 100 * facts.real_memory_mib < (share := command.least_memory_percent) * node.real_memory_mib:
         return f"Low RealMemory (reported:{facts.real_memory_mib} < {share:.2f}% of configured:{node.real_memory_mib})"
     if facts.tmp_disk_mib < node.tmp_disk_mib:
         return f"Low TmpDisk (reported:{facts.tmp_disk_mib} < configured:{node.tmp_disk_mib})"
