@@ -1,4 +1,4 @@
-"""`flurmd`: the node daemon's command."""
+"""`flurmd`: the node daemon's command. The daemon's code is loaded only once no reload can end the program."""
 
 from __future__ import annotations
 
@@ -6,26 +6,21 @@ import functools
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from actors.net.joining.tokens import Claims
-from actors.node_daemon.application import NodeDaemon
-from flurm.cli.daemons import logs
-from flurm.cli.daemons.daemon import detach, keep_files_from_others, stay
-from flurm.cli.daemons.serving import serve_node
-from flurm.cli.join import BadToken, JoinFailed, claims_of, ensure_key, hide_argument
+from flurm.cli.daemons import early_signals
 from flurm.collector import spare_the_collector
-from flurm.config import Config, ConfigError, find_file, load
-from flurm.config.dynamic_node import dynamic_node
-from flurm.config.roles import Role
 from flurm.inherited import hear_signals
-from flurm.node.daemon import LOG, SpoolHeldError
 from flurm.os_errors import told
-from flurm.otp import OtpError
 from flurm.streams import to_the_end
 from flurm.utf8 import speak_utf8
+
+if TYPE_CHECKING:
+    from actors.net.joining.tokens import Claims
+    from flurm.cli.daemons.logs import LogFile
+    from flurm.config import Config
 
 FAILED, HELD = 1, 2
 _LEVELS = ("debug", "info", "warning", "error")
@@ -68,8 +63,18 @@ def main(
     """
     speak_utf8()
     hear_signals()
-    keep_files_from_others()
+    early_signals.put_off()
     spare_the_collector()
+    from actors.node_daemon.application import NodeDaemon
+    from flurm.cli.daemons import logs
+    from flurm.cli.daemons.daemon import detach, keep_files_from_others, stay
+    from flurm.cli.daemons.serving import serve_node
+    from flurm.cli.join import BadToken, JoinFailed
+    from flurm.config import ConfigError, find_file
+    from flurm.node.daemon import LOG, SpoolHeldError
+    from flurm.otp import OtpError
+
+    keep_files_from_others()
     dynamic = dynamic or token is not None
     _check_node_line(conf, dynamic)
     let_caller_go: Callable[..., None] = stay
@@ -99,6 +104,9 @@ def main(
 
 def _check_node_line(conf: str, is_dynamic: bool) -> None:
     """Raises UsageError for a --conf that is no good."""
+    from flurm.config import ConfigError
+    from flurm.config.dynamic_node import dynamic_node
+
     if conf and not is_dynamic:
         raise click.UsageError("--conf says what a dynamic node is: it needs -Z or --token")
     try:
@@ -109,6 +117,9 @@ def _check_node_line(conf: str, is_dynamic: bool) -> None:
 
 def _reader(path: str | Path | None, overrides: dict[str, object], token: str | None) -> Callable[[], Config]:
     """How the configuration is read, now and at every SIGHUP. With a token the node joins first. Raises as `_join`."""
+    from flurm.config import load
+    from flurm.config.roles import Role
+
     claims = None if token is None else _join(token, path, overrides)
 
     def read_config() -> Config:
@@ -131,6 +142,10 @@ def _of_token(claims: Claims, config: Config) -> dict[str, object]:
 def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> Claims:
     """Have the cluster's key and use it where nothing else is said. Raises BadToken, JoinFailed, ConfigError,
     OSError."""
+    from flurm.cli.join import claims_of, ensure_key, hide_argument
+    from flurm.config import load
+    from flurm.config.roles import Role
+
     claims, text = claims_of(token)
     hide_argument(text)
     config = load(path, overrides=overrides, role=Role.NODE)
@@ -165,11 +180,14 @@ def _overrides(given: dict[str, Any]) -> dict[str, object]:
     return overrides
 
 
-def _log_to(path: str | None, config: Config) -> logs.LogFile | None:
+def _log_to(path: str | None, config: Config) -> LogFile | None:
     """Have all that this process prints appended to the file at `path`.
 
     Without one it goes where whoever has started this process has it go: to the usual log, or None.
     """
+    from flurm.cli.daemons import logs
+    from flurm.node.daemon import LOG
+
     if path is None:
         return logs.Streams.at(Path(config.log_dir) / LOG, config)
     streams = logs.Streams(Path(path), config)

@@ -16,6 +16,7 @@ from typing import Any
 import click
 
 from flurm import __version__
+from flurm.cli.daemons import early_signals
 from flurm.collector import spare_the_collector
 from flurm.inherited import hear_signals
 from flurm.streams import BROKEN_PIPE, INTERRUPTED, is_stuck, to_the_end, told_of_output
@@ -154,6 +155,8 @@ def _dispatch(arguments: list[str]) -> int:
         daemon = importlib.import_module(DAEMON_COMMANDS[arguments[0]])
         status: int = daemon.main(arguments[1:])
         return status
+    if arguments[:1] == ["foreground"]:
+        early_signals.put_off()
     try:
         if arguments and arguments[0] in CLIENT_COMMANDS:
             from flurm.client.main import run

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from flurm.cli.daemons import early_signals
 from flurm.cli.daemons.options import SLURMCTLD, BadUsage, SlurmctldOptions, asked_to_print, bad_usage, number, parse
 
 __all__ = ["main"]
@@ -42,6 +43,7 @@ def main(argv: list[str] | None = None) -> int:
         return bad_usage(SLURMCTLD, USAGE, error)
     if asked_to_print(given, USAGE):
         return 0
+    early_signals.put_off()
     from flurm.cli.daemons.controller import run
 
     return run(options)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from flurm.cli.daemons import early_signals
 from flurm.cli.daemons.options import SLURMD, BadUsage, SlurmdOptions, asked_to_print, bad_usage, number, parse
 
 __all__ = ["main"]
@@ -49,6 +50,7 @@ def main(argv: list[str] | None = None) -> int:
     if ("-C", "") in given:
         _print_machine()
         return 0
+    early_signals.put_off()
     from flurm.cli.daemons.node import run
 
     return run(options)

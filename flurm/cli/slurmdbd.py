@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+from flurm.cli.daemons import early_signals
 from flurm.cli.daemons.options import SLURMDBD, BadUsage, SlurmdbdOptions, asked_to_print, bad_usage, number, parse
 from flurm.inherited import hear_signals
 from flurm.streams import to_the_end
@@ -40,6 +41,7 @@ def _run(words: list[str]) -> int:
         return bad_usage(SLURMDBD, USAGE, error)
     if asked_to_print(given, USAGE):
         return 0
+    early_signals.put_off()
     from flurm.cli.daemons.accounting import run
 
     return run(SlurmdbdOptions("-D" in values, nice, given.count(("-v", "")), "-s" in values or "-D" not in values))

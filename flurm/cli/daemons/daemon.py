@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TextIO
 
+from flurm.cli.daemons.early_signals import WITHOUT_EFFECT, has_come
 from flurm.portable.files import chown
 from flurm.portable.processes import signal_one
 from flurm.storage import trusted_paths
@@ -40,8 +41,6 @@ __all__ = [
 ]
 
 OLD_DAEMON_S = 60.0
-WITHOUT_EFFECT = (signal.SIGUSR1, signal.SIGALRM, signal.SIGXCPU)
-"""Signals that slurmctld takes and does nothing about."""
 _POLL_S = 0.02
 _PIPE_BYTES = 4096
 """So much a pipe takes before anybody reads."""
@@ -337,7 +336,7 @@ def on_signals(actions: dict[signal.Signals, Callable[[], Any]]) -> None:
     """Act on signals in threads of their own: the main one may hold the very lock that an action needs.
 
     Those of `WITHOUT_EFFECT` end no daemon; jobs and programs have them as ever, which they would not if they were
-    ignored here.
+    ignored here. One that was put off is acted on now.
     """
 
     def in_a_thread(number: int, frame: object) -> None:
@@ -347,3 +346,5 @@ def on_signals(actions: dict[signal.Signals, Callable[[], Any]]) -> None:
         signal.signal(number, lambda *_: None)
     for number in actions:
         signal.signal(number, in_a_thread)
+        if has_come(number):
+            in_a_thread(number, None)
