@@ -84,6 +84,8 @@ class Application:
 
     at_reconfigure: Callable[[], None] | None = None
     """What is done each time before the configuration is read again."""
+    before_clients: Callable[[], None] | None = None
+    """What `start` does when clients may be served any moment."""
 
     def __init__(
         self,
@@ -170,6 +172,9 @@ class Application:
         assert self.system is not None
         if self.peering is None:
             self._configure(configure.command(self.config, now_s=int(time.time()), keep_changes=True))
+        if self.before_clients is not None:
+            self.before_clients()
+        if self.peering is None:
             self.listener.open()
         else:
             self.peering.watch()
@@ -271,6 +276,11 @@ class Application:
     def has_failed(self) -> bool:
         """Whether `wait` has returned though nobody wanted that."""
         return self.failure is not None or self._stop_reason == GAVE_UP
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether somebody has told it to."""
+        return self._stop.is_set()
 
     def request_stop(self, reason: str) -> None:
         """Have `wait` return; the caller of `wait` then stops the controller."""

@@ -56,5 +56,6 @@ def test_a_sighup_during_the_start_is_obeyed_after_it(monkeypatch):
         done.append("started")
 
     with ThreadPoolExecutor(1) as thread:
-        serving.start_controller(SimpleNamespace(start=start, reconfigure=lambda: done.append("reconfigured")), None)
+        application = SimpleNamespace(start=start, reconfigure=lambda: done.append("reconfigured"), is_ending=False)
+        serving.start_controller(application, None)
     assert (done, sighups[0].exception()) == (["started", "reconfigured"], None)

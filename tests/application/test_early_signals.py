@@ -1,4 +1,4 @@
-"""Signals that come while a daemon still loads its code: a reload right after a start, or logrotate at a boot."""
+"""Signals that come while a daemon starts or ends: a reload right after a start, or logrotate at a boot."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from tests.application.controllers import write_config
 from tests.thorough import thorough_only
 
 PROGRAMS = [
@@ -28,6 +29,20 @@ daemon.on_signals({signal.SIGUSR2: lambda: print("not sent")})
 daemon.on_signals({signal.SIGHUP: obeyed.release})
 daemon.on_signals({signal.SIGHUP: lambda: print("twice")})
 assert obeyed.acquire(timeout=20)
+"""
+CONTROLLER = """
+import signal, sys, threading
+from flurm.application import Application
+from flurm.cli.main import main
+
+def send(number):
+    before = set(threading.enumerate())
+    signal.raise_signal(number)
+    for each in set(threading.enumerate()) - before:
+        each.join(5)
+
+{change}
+sys.exit(main())
 """
 
 
@@ -50,3 +65,22 @@ def test_no_signal_that_a_daemon_takes_ends_one_that_is_starting(tmp_path, progr
 def test_a_signal_that_came_before_anybody_could_act_on_it_is_obeyed_once():
     done = subprocess.run([sys.executable, "-c", LATE], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
+
+
+def controller(place, change: str) -> subprocess.CompletedProcess[str]:
+    """One that runs to its end, with a statement that has it get signals at a certain moment."""
+    argv = [sys.executable, "-c", CONTROLLER.format(change=change), "foreground", "--config", str(write_config(place))]
+    return subprocess.run(argv, capture_output=True, text=True, timeout=90, check=False)
+
+
+@thorough_only
+def test_a_controller_that_serves_clients_ends_in_order_though_its_start_is_not_over(tmp_path):
+    done = controller(tmp_path, "Application._await_http = lambda _: send(signal.SIGTERM)")
+    assert (done.returncode, '"stopping"' in done.stderr + done.stdout) == (0, True)
+
+
+@thorough_only
+def test_a_sighup_to_a_controller_that_is_ending_is_no_error(tmp_path):
+    ends = "stop = Application.stop; Application.stop = lambda self: (stop(self), send(signal.SIGHUP))"
+    done = controller(tmp_path, f"Application.wait = lambda _: 'told'; {ends}")
+    assert (done.returncode, '"error"' in done.stderr + done.stdout) == (0, False)

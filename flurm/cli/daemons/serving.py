@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
@@ -56,7 +57,10 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
 
 
 def start_controller(application: Application, log_file: logs.LogFile | None) -> None:
-    """Start it, and have it obey signals; a SIGHUP meanwhile is obeyed afterwards. Raises what its start raises."""
+    """Start it, and have it obey signals; a SIGHUP meanwhile is obeyed afterwards. Raises what its start raises.
+
+    Until it lets clients in, SIGTERM ends it at once: nobody is owed an answer, and a long log need not be read first.
+    """
     if needed := missing_address_space(CONTROLLER_BYTES, CONTROLLER_THREADS):
         from flurm.preparing import StartFailed
 
@@ -67,23 +71,22 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
     def reconfigure() -> None:
         logs.reopen(log_file)
         started.wait()
-        application.reconfigure()
+        if not application.is_ending:
+            application.reconfigure()
 
     def reopen_logs() -> None:
         logs.reopen(log_file)
         application.reopen_node_log()
 
+    def end_in_order() -> None:
+        on_signals({each: partial(application.request_stop, each.name) for each in (signal.SIGTERM, signal.SIGINT)})
+
+    application.before_clients = end_in_order
     application.at_reconfigure = lambda: logs.follow_name(log_file)
     on_signals({signal.SIGHUP: reconfigure})
     application.start()
     started.set()
-    on_signals(
-        {
-            signal.SIGTERM: lambda: application.request_stop("SIGTERM"),
-            signal.SIGINT: lambda: application.request_stop("SIGINT"),
-            signal.SIGUSR2: reopen_logs,
-        }
-    )
+    on_signals({signal.SIGUSR2: reopen_logs})
 
 
 def address_of(application: Application) -> str:
