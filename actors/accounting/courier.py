@@ -134,6 +134,9 @@ class Courier(Embedded):
         except (Unreachable, TurnedDown) as error:
             raise Away(f"the accounting daemon: {error}") from error
 
+    def backlog(self) -> int:
+        return self._to_send.backlog
+
     def go_on(self) -> bool:
         try:
             has_more = super().go_on()

@@ -425,7 +425,11 @@ class Service:
             started_s=self.env.started_s,
             peer=peer,
             authority=self._authority,
+            reports_waiting=self._reports_waiting,
         )
+
+    def _reports_waiting(self) -> int:
+        return self.env.accounts.backlog() if self.env.accounts else 0
 
 
 def _come_again(version: int) -> int:

@@ -93,6 +93,10 @@ class Keeper(ABC):
     def hear_of_changes(self) -> None:
         """A daemon says that its registry has changed."""
 
+    def backlog(self) -> int:
+        """How many reports wait for a daemon or a database that is named; the built-in one is written at leisure."""
+        return self.books.outbox.backlog if self.books.url else 0
+
     def go_on(self) -> bool:
         """Do some of what is due; True where there is more. A controller that is soon gone again, as in somebody's
         tests, and is asked nothing, never pays for a database."""

@@ -43,6 +43,8 @@ class Outbox:
         numbers = sorted(int(each.name) for each in directory.glob("*") if each.name.isdecimal())
         self._closed: dict[int, Stretch | None] = dict.fromkeys(numbers)
         """None: it is in its file."""
+        self._sizes: dict[int, int] = {}
+        """Of those that this process has made or read."""
         self._last = max(numbers, default=0)
         self._guard, self._files = threading.RLock(), threading.Lock()
 
@@ -50,6 +52,12 @@ class Outbox:
     def waiting(self) -> int:
         """Stretches that are not taken."""
         return len(self._closed) + bool(self._open.size)
+
+    @property
+    def backlog(self) -> int:
+        """Reports that are not taken. A file of an earlier process counts as one until it is read."""
+        with self._guard:
+            return sum(self._sizes.get(number, 1) for number in self._closed.copy()) + self._open.size
 
     def go_on_behind(self, index: int) -> None:
         """The log goes on behind a snapshot; what lies between is missing here."""
@@ -73,19 +81,20 @@ class Outbox:
         """Durably, what no log has. Raises StorageError."""
         with self._files:
             self._write(self._last + 1, Stretch(cluster, entries=[(0, time_s, told)]))
-            self._enter(None)
+            self._enter(None, len(told))
 
     def close(self) -> int:
         """End the stretch that is being added to; returns the number of the last one."""
         with self._guard:
             if self._open.upto > self._open.after:
-                self._enter(self._open)
+                self._enter(self._open, self._open.size)
                 self._open = Stretch(self._open.cluster, self._open.upto, self._open.upto)
             return self._last
 
-    def _enter(self, stretch: Stretch | None) -> None:
+    def _enter(self, stretch: Stretch | None, size: int) -> None:
         with self._guard:
             self._last += 1
+            self._sizes[self._last] = size
             self._closed[self._last] = stretch
 
     def save(self, index: int = 0) -> None:
@@ -103,6 +112,7 @@ class Outbox:
         found, size = {}, 0
         for number, held in self._closed.copy().items():
             found[number] = stretch = held or self._read(number)
+            self._sizes[number] = stretch.size
             if (size := size + stretch.size + 1) >= LOT:
                 break
         return found
@@ -122,6 +132,7 @@ class Outbox:
             if self._closed[number] is None:
                 (self._directory / str(number)).unlink(missing_ok=True)
             del self._closed[number]
+            self._sizes.pop(number, None)
 
     def _write(self, number: int, stretch: Stretch) -> None:
         entries = [(index, time_s, reports.encode(told)) for index, time_s, told in stretch.entries]

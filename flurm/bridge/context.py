@@ -40,6 +40,10 @@ def _no_load(name: str) -> show_nodes.Load | None:
     return None
 
 
+def _no_reports() -> int:
+    return 0
+
+
 def _no_blob(digest: str) -> bytes:
     raise KeyError(digest)
 
@@ -83,6 +87,8 @@ class Context:
     """Who makes tokens of users."""
     told: TokenIdentity | None = None
     """Who asks, by his own machine, where the site goes by that (AuthInfo=use_client_ids)."""
+    reports_waiting: Callable[[], int] = _no_reports
+    """How many the accounting daemon or database has not taken yet."""
 
     def told_of(self, uid: int) -> TokenIdentity | None:
         """What the request says of a user: of nobody but who asks."""

@@ -100,7 +100,7 @@ def stats_info(request: wire.StatsRequest, context: Context) -> Answer:
     """The counters; only operators may set them back, and then the answer has none (sdiag --reset)."""
     if request.command_id != _STATS_RESET:
         return MessageType.RESPONSE_STATS_INFO, show_stats.stats_response(
-            context.counters, context.cluster, context.now_s
+            context.counters, context.cluster, context.now_s, context.reports_waiting()
         )
     if not is_operator(context.cluster, context.uid):
         return number(Errno.ESLURM_ACCESS_DENIED)

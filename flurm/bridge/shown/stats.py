@@ -116,7 +116,6 @@ class Counters(msgspec.Struct):
     agents: int = 0
     agent_threads: int = 0
     agent_queue: int = 0
-    accounting_queue: int = 0
     scheduler: Passes = msgspec.field(default_factory=Passes)
     backfill: Backfill = msgspec.field(default_factory=Backfill)
     by_type: dict[int, Calls] = {}
@@ -138,7 +137,7 @@ class Counters(msgspec.Struct):
         self.backfill.started_jobs = started
 
 
-def stats_response(counters: Counters, cluster: Cluster, now_s: int) -> StatsResponse:
+def stats_response(counters: Counters, cluster: Cluster, now_s: int, reports_waiting: int = 0) -> StatsResponse:
     """The answer to sdiag."""
     main, backfill = counters.scheduler, counters.backfill
     by_type, by_user = list(counters.by_type.items()), list(counters.by_user.items())
@@ -151,7 +150,7 @@ def stats_response(counters: Counters, cluster: Cluster, now_s: int) -> StatsRes
         agent_queue_size=counters.agent_queue,
         agent_count=counters.agents,
         agent_thread_count=counters.agent_threads,
-        dbd_agent_queue_size=counters.accounting_queue,
+        dbd_agent_queue_size=reports_waiting,
         jobs_submitted=counters.jobs_submitted,
         jobs_started=counters.jobs_started,
         jobs_completed=counters.jobs_completed,
