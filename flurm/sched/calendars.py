@@ -20,6 +20,7 @@ from flurm.core.reservations.upkeep import tended
 
 _LONGEST_GAP_DAYS = 8 * 366
 """From one 29 February to the next."""
+_EVERY_HOUR = (1 << 24) - 1
 
 
 def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> Iterator[Recur | TakeTurns | TendReservations]:
@@ -78,13 +79,23 @@ def period_of(kind: str, moment_s: int) -> int:
 
 
 def next_s(when: Recurrence, after_s: int) -> int:
-    """The first time of an entry after a moment, 0 where it has none. An hour that comes twice counts once."""
+    """The first time of an entry after a moment, 0 where it has none. An hour that comes twice counts once, but for an
+    entry that runs in every hour."""
+    if when.hours & _EVERY_HOUR == _EVERY_HOUR:
+        for moment_s in range(after_s // 60 * 60 + 60, after_s + 3601, 60):
+            then = time.localtime(moment_s)
+            if when.minutes >> then.tm_min & 1 and _is_its_day(when, date(*then[:3])):
+                return moment_s
     now = time.localtime(after_s)
-    times = list(product(bits_of(when.hours & (1 << 24) - 1), bits_of(when.minutes & (1 << 60) - 1)))
+    times = list(product(bits_of(when.hours & _EVERY_HOUR), bits_of(when.minutes & (1 << 60) - 1)))
     for day in (date(*now[:3]) + timedelta(days) for days in range(_LONGEST_GAP_DAYS)):
-        by_date, by_week = when.days >> day.day & 1, when.weekdays >> day.isoweekday() % 7 & 1
-        if when.months >> day.month & 1 and (by_date or by_week if when.either_day else by_date and by_week):
+        if _is_its_day(when, day):
             for wall in ((day.year, day.month, day.day, *each) for each in times):
                 if wall > now[:5] and (found := int(time.mktime((*wall, 0, 0, 0, -1)))) > after_s:
                     return found
     return 0
+
+
+def _is_its_day(when: Recurrence, day: date) -> bool:
+    by_date, by_week = when.days >> day.day & 1, when.weekdays >> day.isoweekday() % 7 & 1
+    return bool(when.months >> day.month & 1 and (by_date or by_week if when.either_day else by_date and by_week))

@@ -44,6 +44,16 @@ def test_an_entry_runs_at_its_times_once_each_also_when_the_clocks_change(zone, 
     assert ", ".join(time.strftime("%m-%d %H:%M", time.localtime(run.start_s)) for run in site.runs) == starts
 
 
+@pytest.mark.parametrize(("day", "days", "hours"), [("27 10", 300, 25), ("31 3", 20, 23), ("1 4", 20, 24)])
+def test_an_entry_for_every_hour_keeps_its_pace_when_the_clocks_change(zone, day, days, hours):
+    zone("CET-1CEST,M3.5.0,M10.5.0/3")
+    site = Site(ON)
+    site.ask(WRITE, crontab(f"#SCRON -t 1\n10,40 * {day} * true\n"))
+    site.wait(days * 24 * 3600)
+    starts_s = [run.start_s for run in site.runs]
+    assert starts_s == [starts_s[0] + 1800 * number for number in range(2 * hours)]
+
+
 def test_it_recurs_though_the_leader_died_when_it_had_just_ended():
     site = Site(ON)
     (job,) = site.ask(WRITE, crontab("* * * * * true\n")).job_ids
