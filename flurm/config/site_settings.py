@@ -184,6 +184,10 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     use_client_ids: bool = False
     user_resv_delete: bool = False
 
+    def least_memory_percent(self, *, is_cloud: bool) -> float:
+        """How much of its RealMemory a node must have. A cloud's machine has a little less than its type says."""
+        return self.node_reg_mem_percent or (90.0 if is_cloud else 100.0)
+
     @property
     def prolog_limit_s(self) -> int:
         """How long a prolog may take, PrologTimeout before PrologEpilogTimeout."""

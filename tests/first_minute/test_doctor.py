@@ -11,11 +11,13 @@ import time
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from flurm.cli.doctor import clocks, cluster, machine, names, place
 from flurm.cli.status import page_of
-from flurm.config import load
+from flurm.config import Machine, load
 from tests.application.controllers import write_config
+from tests.core.site import configured
 from tests.ports import free_ports
 from tests.thorough import thorough_only
 
@@ -111,6 +113,17 @@ def test_directories_that_will_not_do(doctor, tmp_path, monkeypatch):
 def test_a_node_that_is_declared_larger_than_it_is(doctor):
     add("[flurm.slurmd]\nmemory = 900000000")
     assert "more than there is" in doctor("machine", "warning")
+
+
+@pytest.mark.parametrize(
+    ("line", "least_mib"),
+    [("", 1000), ("State=CLOUD", 900), ("State=CLOUD\nSlurmctldParameters=node_reg_mem_percent=75", 750)],
+)
+def test_a_node_may_have_as_little_memory_as_it_may_register_with(line, least_mib):
+    config = configured(f"NodeName=far RealMemory=1000 {line}")
+    config = replace(config, slurmd=replace(config.slurmd, node_name="far"))
+    assert not list(machine._size(config, Machine(hostname="far", memory_mib=least_mib)))
+    assert list(machine._size(config, Machine(hostname="far", memory_mib=least_mib - 1)))
 
 
 def test_a_key_that_others_read(doctor):

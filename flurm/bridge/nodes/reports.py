@@ -120,11 +120,10 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
 
 
 def _least_memory_percent(name: str, context: Context) -> float:
-    """SlurmctldParameters=node_reg_mem_percent. A cloud's machine has a little less than its type says."""
     if context.cluster.machine_version < 2:
         return 100.0
     node = context.cluster.nodes.get(name)
-    return context.config.node_reg_mem_percent or (90.0 if node is not None and node.flags & NodeFlag.CLOUD else 100.0)
+    return context.config.least_memory_percent(is_cloud=node is not None and NodeFlag.CLOUD in node.flags)
 
 
 def _own_reason(node: Node | None) -> str | None:

@@ -73,7 +73,10 @@ def _spool(config: Config) -> Iterator[Finding]:
 
 def _size(config: Config, it: Machine) -> Iterator[Finding]:
     node = config.node(config.slurmd.node_name)
-    if node is not None and (node.cpus > it.cpus or node.real_memory_mib > it.memory_mib):
+    if node is None:
+        return
+    percent = config.least_memory_percent(is_cloud=node.state.upper() == "CLOUD")
+    if node.cpus > it.cpus or percent * node.real_memory_mib > 100 * it.memory_mib:
         yield warning(
             f"node {node.name} is configured with {node.cpus} CPUs and {node.real_memory_mib} MiB: more than there is",
             "`flurm nodes detect` prints the line that fits",
