@@ -140,3 +140,12 @@ def test_a_job_that_has_been_given_notice_is_preempted_when_that_is_over():
     site = Imported(running(7, preempt_time=NOW_S - 10, end_time=NOW_S + 20), lines=("PreemptMode=CANCEL", PREEMPTS))
     site.do(c.ExpireJobs((7,), now_s=NOW_S + 20))
     assert site.job(7).state is JobState.PREEMPTED
+
+
+@pytest.mark.parametrize(("cpus", "shown"), [(1, "inval"), (2, "idle")])
+def test_an_invalid_node_stays_out_until_it_registers_with_all_that_it_should_have(cpus, shown):
+    site = Imported(n1={"node_state": NodeState.IDLE | NodeFlag.DRAIN | NodeFlag.INVALID_REG, "reason": "Low CPUs"})
+    site.order("n1", "resume")
+    assert site.shown("n1") == "inval"
+    site.comes("n1", cpus=cpus)
+    assert site.shown("n1") == shown

@@ -136,3 +136,32 @@ def test_how_little_of_its_memory_a_node_may_register_with(state, percent, least
     assert reason_with(least_mib) is None
     low = f"Low RealMemory (reported:{least_mib - 1} < {least_mib / 10:.2f}% of configured:1000)"
     assert reason_with(least_mib - 1) == low
+
+
+@pytest.mark.parametrize("state", ["resume", "undrain", "idle"])
+@pytest.mark.parametrize("waited_s", [0, 30])
+def test_a_node_that_was_powered_down_while_invalid_is_resumed_and_gets_jobs_for_its_cards(state, waited_s):
+    site = Cloud("GresTypes=gpu", "NodeName=far CPUs=2 RealMemory=1000 Gres=gpu:1 State=CLOUD")
+    site.comes("far", cpus=1)
+    site.order("far", "power_down")
+    site.after(), site.after(waited_s)
+    assert not isinstance(site.order("far", state), Rejected)
+    site.after(30)
+    assert (site.shown("far"), site.node("far").reason) == ("idle~", None)
+    site.place("far", tres_per_node="gres/gpu:1")
+    site.after()
+    site.comes("far", cpus=1)
+    assert site.shown("far") == "inval"
+
+
+@pytest.mark.parametrize("by_file", [False, True])
+@pytest.mark.parametrize(("cpus", "shown"), [(1, "inval"), (2, "idle")])
+def test_an_invalid_node_that_was_made_future_is_resumed_and_judged_anew(by_file, cpus, shown):
+    site = Cloud("NodeName=far CPUs=2")
+    site.comes("far", cpus=1)
+    site.configure(*SAVING, "NodeName=far CPUs=2 State=FUTURE") if by_file else site.order("far", "future")
+    assert by_file or not site.node("far").flags
+    assert not isinstance(site.order("far", "resume"), Rejected)
+    assert not site.node("far").is_schedulable
+    site.comes("far", cpus=cpus)
+    assert site.shown("far") == shown

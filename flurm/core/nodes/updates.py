@@ -99,8 +99,11 @@ def _each_its_own(changes: dict[str, object], count: int) -> dict[str, list[str]
 
 def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Cluster, tuple[Effect, ...]] | Refusal:
     is_invalid = node.flags & NodeFlag.INVALID_REG and cluster.machine_version >= 2
-    # One that is powered down could not register otherwise: no job would have it powered up.
-    if is_invalid and command.state in _BACK_IN_SERVICE and not (node.sleep or node.is_off):
+    is_away = node.sleep or node.is_off or node.state is NodeState.FUTURE
+    if is_invalid and (command.state == "future" or (is_away and command.state in _BACK_IN_SERVICE)):
+        # Nobody asks it to register while it is away. It is judged anew when it comes.
+        node = node.with_(flags=node.flags & ~NodeFlag.INVALID_REG, stays_drained=False)
+    elif is_invalid and command.state in _BACK_IN_SERVICE:
         if command.state != RESUME_IN_TIME:
             return Refusal.INVALID_NODE_STATE
         node = _resumed(reboots.dropped(node))
