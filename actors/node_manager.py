@@ -104,6 +104,8 @@ class State(msgspec.Struct):
     busy: set[agent.Task] = msgspec.field(default_factory=set)
     retrying: set[agent.Task] = msgspec.field(default_factory=set)
     """Tasks with a timer. Each heartbeat sends those for nodes as well, and must not leave one more behind."""
+    unreached: set[agent.Task] = msgspec.field(default_factory=set)
+    """Those of them that nobody has answered."""
     silences: Silences = msgspec.field(default_factory=Silences)
     in_doubt: set[str] = msgspec.field(default_factory=set)
     """Nodes that are asked to register once more in a while."""
@@ -204,6 +206,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._send(agent.Task(agent.Kind.ROLL_CALL, "", task.job_id), state)
             case Retry(task, attempt):
                 state.retrying.discard(task)
+                state.unreached.discard(task)
                 (self._signal if task.kind is agent.Kind.SIGNAL else self._send)(task, state, attempt)
             case "heartbeat":
                 self._arm("heartbeat", self._heartbeat_s(), state)
@@ -214,7 +217,13 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 with self._failures.of("health checks of nodes"):
                     tick_s = self._check_health(state)
                 self._arm("health", tick_s, state)
+        self._count(state)
         return NoReply(state)
+
+    def _count(self, state: State) -> None:
+        """For sdiag."""
+        counters = self.system.env.counters
+        counters.agents, counters.agent_queue = len(state.busy) - len(state.taken), len(state.unreached)
 
     def _arm(self, timer: str, after_s: float, state: State) -> None:
         state.timers[timer] = self.send_after(after_s, timer)
@@ -272,6 +281,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _registered(self, command: c.RegisterNode, state: State) -> None:
         state.silences.heard(command.name)
         self.system.env.published.registered_s[command.name] = self.now_s()
+        self.system.env.published.registered_under[command.name] = self._cluster().fingerprint
         if command.startup and command.joins is not None:
             for name, why in dynamic.left_out(self._cluster(), command.joins).items():
                 log.warning("node not in a partition that it names", node=command.name, partition=name, reason=why)
@@ -337,6 +347,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             return
         state.busy.add(task)
         state.requests += 1
+        self._count(state)
         system, target = self.system, self.pid
         state.agents.start(task, attempt, cluster, lambda sent: system.info(target, sent))
 
@@ -374,6 +385,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
             return
         if sent.task not in state.retrying:
             state.retrying.add(sent.task)
+            if not sent.reached:
+                state.unreached.add(sent.task)
             delay_s = sent.retry_after_s or RETRY_S[min(sent.attempt, len(RETRY_S) - 1)]
             self.send_after(delay_s, Retry(sent.task, sent.attempt + 1))
 
@@ -411,7 +424,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _forget_deleted_nodes(self) -> None:
         """In a cloud no name comes twice."""
         env, nodes = self.system.env, self._cluster().nodes
-        for table in (env.published.loads, env.published.registered_s, env.node_uids):
+        for table in (env.published.loads, env.published.registered_s, env.published.registered_under, env.node_uids):
             for name in [name for name in list(table) if name not in nodes]:
                 del table[name]
 

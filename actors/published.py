@@ -130,6 +130,8 @@ class Published:
     """What each node has said last: of whoever has heard it, in a registration or in the answer to a ping."""
     registered_s: dict[str, float]
     """When each node's last registration was taken, of the node manager."""
+    registered_under: dict[str, str]
+    """The fingerprint of the cluster's configuration at that time."""
     contacts: dict[int, Contact]
     """By the number of a sibling: of its line, and of its session."""
     job_counters: JobCounters | None = None
@@ -148,6 +150,7 @@ class Published:
         self.written = Counters()
         self.loads = {}
         self.registered_s = {}
+        self.registered_under = {}
         self.contacts = {}
 
     def has_vote(self, member: str) -> bool:

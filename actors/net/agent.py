@@ -318,6 +318,7 @@ def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
 
 def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     is_untold = equipment.is_untold(cluster, node) or _is_inherited(cluster, node, env)
+    is_untold = is_untold or _may_be_valid_now(cluster, node, env)
     if node.facts is None or node.state is not NodeState.IDLE or node.sleep or is_untold:
         return (yield from _register(task, attempt, cluster, node, env))
     try:
@@ -337,6 +338,12 @@ def _is_inherited(cluster: Cluster, node: Node, env: Surroundings) -> bool:
     """Whether its daemon is from before an import, and has not told this controller what it runs."""
     is_older = node.facts is not None and node.facts.daemon_start_s <= cluster.imported_s
     return bool(cluster.imported_s) and is_older and node.name not in env.published.registered_s
+
+
+def _may_be_valid_now(cluster: Cluster, node: Node, env: Surroundings) -> bool:
+    """Whether it is invalid, and this controller has not judged it by the configuration that holds now."""
+    is_invalid = bool(node.flags & NodeFlag.INVALID_REG)
+    return is_invalid and env.published.registered_under.get(node.name) != cluster.fingerprint
 
 
 def _register(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:

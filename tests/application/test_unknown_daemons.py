@@ -7,7 +7,7 @@ import pytest
 
 from actors.net.agent import Course, Kind, Task
 from flurm.config import Config
-from flurm.core.records.enums import NodeState
+from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.gres import declared
 from flurm.core.records.nodes import NodeFacts
 from flurm.net import rpc
@@ -84,3 +84,18 @@ def test_a_node_that_only_a_slurmctld_has_heard_is_asked_to_register_at_the_firs
         return Course(Task(Kind.PING, "n1"), 0, cluster, env, [].append).go_on().msg_type
 
     assert (asked(), asked(n1=101)) == (MessageType.REQUEST_NODE_REGISTRATION_STATUS, MessageType.REQUEST_PING)
+
+
+def test_an_invalid_node_is_asked_to_register_by_a_new_controller_and_under_a_new_configuration():
+    """The file may have been corrected, and only the controller restarted."""
+    cluster, _ = a_job_of_two_nodes()
+    node = cluster.nodes["n1"].with_(state=NodeState.IDLE, flags=NodeFlag.DRAIN | NodeFlag.INVALID_REG)
+    node = node.with_(facts=NodeFacts(protocol_version=NEWEST))
+    cluster = cluster.with_(nodes=cluster.nodes.set("n1", node), fingerprint="new")
+
+    def is_asked(**registered_under):
+        published = SimpleNamespace(registered_under=registered_under)
+        env = SimpleNamespace(clock=time, config=Config(), node_uids={}, published=published)
+        return Course(Task(Kind.PING, "n1"), 0, cluster, env, [].append).go_on().msg_type != MessageType.REQUEST_PING
+
+    assert (is_asked(), is_asked(n1="old"), is_asked(n1="new")) == (True, True, False)

@@ -12,6 +12,7 @@ from actors.net.peers import PeerGone
 from actors.node_manager import NodeManager
 from actors.published import Published
 from actors.state_manager import StateManager
+from flurm.bridge.shown.stats import stats_response
 from flurm.config import Config
 from flurm.core.commands import NodesMissing, NodesResponded, Wake, encode
 from flurm.core.effects import LaunchBatch, PingNodes
@@ -117,6 +118,33 @@ def test_the_pings_of_a_start_and_of_reconfigurations_are_no_missed_heartbeats()
         system.sleep(seconds)
         downs.append([message.token.command.down for message in system.call("flurm_consensus", "told")])
     assert downs == [[False], [False, True]]
+
+
+@pytest.mark.parametrize(("reached", "queued"), [(False, 1), (True, 0)])
+def test_sdiag_counts_orders_that_are_under_way_and_those_that_wait_for_a_node_that_is_away(reached, queued):
+    core, begun = World(nodes=1), []
+    core.submit()
+    core.schedule()
+    agents = SimpleNamespace(start=lambda *order: begun.append(order), close=lambda: None)
+    config = Config(heartbeat_interval=1_000_000)
+    env = surroundings({"cluster": core.cluster}, config=config, agents=lambda env: agents)
+    system = Simulation(env)
+    for name in ("flurm_consensus", "flurm_tracer"):
+        system.spawn(Silent, name=name)
+    system.spawn(NodeManager, name="flurm_node_manager")
+
+    def shown():
+        system.settle()
+        env.counters.reset(core.now_s)
+        stats = stats_response(env.counters, core.cluster, core.now_s)
+        return stats.agent_count, stats.agent_queue_size
+
+    assert shown() == (len(begun), 0) != (0, 0)
+    for task, attempt, _, tell in begun:
+        tell(agent.Sent(task, attempt, reached=reached, done=task.kind is not agent.Kind.LAUNCH, retry_after_s=5))
+    assert shown() == (0, queued)
+    system.sleep(5.1)
+    assert shown() == (1, 0)
 
 
 def test_a_future_node_is_not_pinged_and_its_silence_does_not_set_it_down():

@@ -114,8 +114,9 @@ class Counters(msgspec.Struct):
     jobs_failed: int = 0
     open_requests: int = 0
     agents: int = 0
-    agent_threads: int = 0
+    """Orders to nodes and submitters that are under way. They take no thread while they wait."""
     agent_queue: int = 0
+    """Those that have not reached anybody, and wait to be tried again."""
     scheduler: Passes = msgspec.field(default_factory=Passes)
     backfill: Backfill = msgspec.field(default_factory=Backfill)
     by_type: dict[int, Calls] = {}
@@ -131,7 +132,7 @@ class Counters(msgspec.Struct):
     def reset(self, now_s: int) -> None:
         """Begin again (sdiag --reset): everything but what backfill has started since the controller began."""
         started = self.backfill.started_jobs
-        fresh = Counters(since_s=now_s)
+        fresh = Counters(since_s=now_s, agents=self.agents, agent_queue=self.agent_queue)
         for name in self.__struct_fields__:
             setattr(self, name, getattr(fresh, name))
         self.backfill.started_jobs = started
@@ -149,7 +150,6 @@ def stats_response(counters: Counters, cluster: Cluster, now_s: int, reports_wai
         server_thread_count=max(1, counters.open_requests),
         agent_queue_size=counters.agent_queue,
         agent_count=counters.agents,
-        agent_thread_count=counters.agent_threads,
         dbd_agent_queue_size=reports_waiting,
         jobs_submitted=counters.jobs_submitted,
         jobs_started=counters.jobs_started,
