@@ -163,7 +163,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - time and CPUs of a partition that is down keep no job from its others (`flurm.core.jobs.acceptance`);
 - a job that is alone may have the core within which MaxCPUsPerNode ends (`flurm.core.places.quotas`);
 - a node stays drained through an invalid registration, is valid again at once after a reboot, and may register with a
-  share of its memory (`flurm.core.nodes.registration`); an invalid one is not resumed (`flurm.core.nodes.updates`);
+  share of its memory (`flurm.core.nodes.registration`); an invalid one is not resumed, unless it is powered down or
+  FUTURE, and is valid once it is made FUTURE (`flurm.core.nodes.updates`);
 - a failing node keeps its reason when a job's script fails (`flurm.core.jobs.lifecycle`);
 - a job ages within the limits of all its associations (`flurm.core.policy.priority`).
 """
