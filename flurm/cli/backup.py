@@ -20,7 +20,7 @@ from flurm.cli.main import config_option
 from flurm.config import Config
 from flurm.config.nearby import site_without_state
 from flurm.storage import backup, trusted_paths
-from flurm.storage.errors import StorageError
+from flurm.storage.errors import StateDirHeld, StorageError
 from flurm.storage.files import replacing
 
 CREATE_TIMEOUT_S = 6 * 3600.0
@@ -60,6 +60,12 @@ def create(config_path: Path | None, as_json: bool, file: Path) -> None:
         return
     try:
         manifest = backup.create_from(Path(config.state_dir), target, config.cluster_name, _history(config))
+    except StateDirHeld as error:
+        who = f"process {error.pid} on {error.host}" if error.pid else "another process"
+        raise click.ClickException(
+            f"{who} has {config.state_dir}, and does not answer here, as a controller that is starting or ending: "
+            "try again in a moment, on that host"
+        ) from error
     except (StorageError, Away, DaemonError) as error:
         raise click.ClickException(str(error)) from error
     _show({"file": str(target), **manifest.summary()}, "written", as_json)
@@ -99,6 +105,12 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
+    if config is sites:
+        click.echo(
+            f"It is in {config.state_dir}, for `slurmctld`: {config.slurm_conf} has a cluster of that name. If it is"
+            " one of `flurm start`, restore it again with `--config` and its flurm.toml, or an empty file.",
+            err=True,
+        )
     if manifest.cluster != config.cluster_name:
         click.echo(
             f"Warning: this is {config.cluster_name}, and {file} is a backup of {manifest.cluster}. If it is the wrong"

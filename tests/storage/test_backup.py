@@ -445,3 +445,11 @@ def test_a_restored_history_lies_in_the_order_of_its_keys(tmp_path, source):
     backup.create_from(source, tmp_path / "b.tar.gz", "linux", history)
     backup.restore(tmp_path / "b.tar.gz", tmp_path / "new")
     assert [each.read_bytes() for each in sorted((tmp_path / "new" / placing.RESTORED_HISTORY).iterdir())] == history
+
+
+def test_a_backup_beside_a_controller_that_is_starting_advises_to_wait(tmp_path, source, capsys):
+    (tmp_path / "flurm.toml").write_text(f'[flurm]\nstate_dir = "{source}"\n')
+    with StateDirLock(source):
+        assert flurm(["backup", "create", "--config", str(tmp_path / "flurm.toml"), str(tmp_path / "new")]) == 1
+    told = capsys.readouterr().err
+    assert "try again" in told and "stop that one" not in told
