@@ -221,6 +221,11 @@ class Members:
         if wish.what == "add":
             _check_address(wish.address)
             if wish.member in now.voters:
+                if len(now.voters) > 1 and (known := now.addresses.get(wish.member)) != wish.address:
+                    raise Refused(
+                        f"{wish.member} is a member already, at {known}: to move it, "
+                        f"`flurm cluster remove {wish.member}` first"
+                    )
                 self._tell_all(now)
                 raise Refused(f"{wish.member} is a member already; if it has waited to be added, it is told so now")
             if self._peers is None:

@@ -269,7 +269,8 @@ def show_result(
 
 def columns(rows: Sequence[Mapping[str, object]]) -> str:
     """Rows of named values as columns with a heading; what a row does not have is "-". No rows: no text."""
-    names = list(dict.fromkeys(name for row in rows for name in row))
+    fullest_first = sorted(rows, key=len, reverse=True)
+    names = list(dict.fromkeys(name for row in fullest_first for name in row))
     table = [[name.replace("_", " ").upper() for name in names]]
     table += [["-" if row.get(name) in (None, "") else str(row[name]) for name in names] for row in rows]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]

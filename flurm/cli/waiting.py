@@ -19,11 +19,11 @@ def what_for(status: dict[str, Any], config: Config) -> str:
         case "to be added":
             return f"to be added: have a controller of the cluster run\n{_addition(config)}"
         case "a majority":
-            others = ", ".join(sorted(config.members().keys() - {config.member_name})) or "the others"
+            members: dict[str, str] = status.get("members") or config.members()
+            others = ", ".join(sorted(members.keys() - {config.member_name})) or "the others"
             return (
                 f"for a majority of the controllers: start {others}, too, unless their disks are lost "
-                "(see Split brain in docs/operations.md). Where they run as a cluster that it does not "
-                f"belong to yet, have one of them run\n{_addition(config)}"
+                f"(see Split brain in docs/operations.md). {_where_they_run(members, config)}\n{_addition(config)}"
             )
     return ""
 
@@ -41,6 +41,17 @@ def of_certificate(status: dict[str, Any]) -> str:
 def _days_left(status: dict[str, Any]) -> float:
     until_s: float = status.get("certificate_until_s") or float("inf")
     return (until_s - time.time()) / DAY_S
+
+
+def _where_they_run(members: dict[str, str], config: Config) -> str:
+    """What to do where the others are up; `members` are where the cluster looks for each."""
+    name = config.member_name
+    if members.get(name) in (None, config.members()[name]):
+        return "Where they run as a cluster that it does not belong to yet, have one of them run"
+    return (
+        f"The cluster's log has it at {members[name]}, and a file moves no member: start it there again, or, where "
+        f"the others have a leader, have one of them run\n    flurm cluster remove {name}    # unless that is done"
+    )
 
 
 def _addition(config: Config) -> str:

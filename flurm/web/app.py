@@ -76,6 +76,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "certificate_until_s": system.env.peers.certificate_until_s if system.env.peers else None,
             "awaits_restart": awaiting_restart(config, system.env.reading.config) if system.env.reading else [],
             "waits_for": system.env.published.waits_for(config.member_name),
+            "members": system.env.published.members.addresses,
         }
         return {
             "version": system.env.release,

@@ -4,7 +4,9 @@ import time
 
 from actors.net import founding
 from actors.net.members import Members
+from flurm.cli import start
 from tests.application.controllers import until
+from tests.application.test_newcomer import flurm
 from tests.application.three import NAMES, Three
 from tests.thorough import thorough_only
 
@@ -52,3 +54,36 @@ def test_a_wrong_address_of_a_founder_is_mended_in_the_files(tmp_path, monkeypat
         assert status(three, "c1").configuration.addresses["c3"] == three.raft_address("c3")
     finally:
         three.__exit__()
+
+
+@thorough_only
+def test_a_founder_whose_file_has_it_elsewhere_is_told_how_to_move(tmp_path, monkeypatch):
+    monkeypatch.setattr(start, "ELECTION_S", 0.5)
+    with Three(tmp_path, **CALM) as three:
+        until(lambda: status(three, "c3").has_stored_members and status(three, "c3").durable_index)
+        three.controllers["c3"].stop()
+        old, path, leaders = three.raft_address("c3"), *(three.controllers[each].config_path for each in ("c3", "c1"))
+        path.write_text(path.read_text().replace("127.0.0.3", "127.0.0.9"))
+        steps = ["cluster remove c3", f"cluster add c3 127.0.0.9:{three.raft_port}"]
+        try:
+            told = flurm("start", path).output
+            assert f"log has it at {old}" in told and all(step in told for step in steps)
+            assert f"at {old}: to move it, `flurm cluster remove c3` first" in flurm(steps[1], leaders).output
+            assert [flurm(step, leaders).exit_code for step in steps] == [0, 0]
+            until(lambda: flurm("status", path).exit_code == 0)
+        finally:
+            flurm("stop", path)
+
+
+@thorough_only
+def test_the_columns_of_the_members_keep_their_order_where_the_first_is_down(tmp_path):
+    def heading():
+        return flurm("cluster status", three.controllers["c2"].config_path).output.splitlines()[1].split()
+
+    with Three(tmp_path, **CALM) as three:
+        Members(three.controllers["c2"].system).take_over()
+        before = heading()
+        three.controllers["c1"].stop()
+        assert heading() == before
+        Members(three.controllers["c3"].system).take_over()
+        assert heading() == [each for each in before if each not in ("MATCH", "PHASE")]
