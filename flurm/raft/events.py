@@ -93,7 +93,7 @@ class ChangeMembership(msgspec.Struct, frozen=True):
     """Make these the cluster's voters and learners, through a joint configuration; answered as a proposal is.
 
     New voters are learners first, until they have nearly the whole log. ``addresses`` are those of all members.
-    With ``repeats`` they may be the members that there are, which are then written to the log for all to know.
+    With ``repeats`` they must be the members that there are, which are then written to the log for all to know.
     """
 
     voters: tuple[str, ...]

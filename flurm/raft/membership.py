@@ -69,8 +69,8 @@ def _problem(me: Member, event: ChangeMembership) -> str:
     unreachable = (voters | learners) - addresses.keys()
     if addresses and unreachable:
         return f"nobody knows where {min(unreachable)} listens: give its address"
-    if _target(me, event) == me.configuration and not event.repeats:
-        return "the cluster has these members already"
+    if (_target(me, event) == me.configuration) != event.repeats:
+        return "the members have changed meanwhile" if event.repeats else "the cluster has these members already"
     return _unfit(me, event)
 
 

@@ -20,7 +20,6 @@ def status(three, name):
 @thorough_only
 def test_a_founder_that_is_restarted_with_only_itself_in_its_file_stays_a_member(tmp_path):
     with Three(tmp_path, **CALM) as three:
-        until(lambda: status(three, "c3").has_stored_members and status(three, "c3").durable_index)
         three.controllers["c3"].stop()
         path = three.controllers["c3"].config_path
         path.write_text(
@@ -60,7 +59,6 @@ def test_a_wrong_address_of_a_founder_is_mended_in_the_files(tmp_path, monkeypat
 def test_a_founder_whose_file_has_it_elsewhere_is_told_how_to_move(tmp_path, monkeypatch):
     monkeypatch.setattr(start, "ELECTION_S", 0.5)
     with Three(tmp_path, **CALM) as three:
-        until(lambda: status(three, "c3").has_stored_members and status(three, "c3").durable_index)
         three.controllers["c3"].stop()
         old, path, leaders = three.raft_address("c3"), *(three.controllers[each].config_path for each in ("c3", "c1"))
         path.write_text(path.read_text().replace("127.0.0.3", "127.0.0.9"))

@@ -86,6 +86,7 @@ class Three:
             until(lambda: {self.leader(name) for name in NAMES} == {"c1"})
             until(lambda: all(each.system.env.published.cluster.partitions for each in self.controllers.values()))
             until(lambda: all(each.listener.is_open for each in self.controllers.values()))
+            until(self._is_founded)
         except BaseException:
             self.__exit__()
             raise
@@ -97,6 +98,10 @@ class Three:
             thread.start()
         for thread in stopping:
             thread.join(30)
+
+    def _is_founded(self) -> bool:
+        told = [Members(each.system).status() for each in self.controllers.values()]
+        return all(each.has_stored_members and each.commit_index == each.last_index for each in told)
 
     def restart(self, name: str) -> None:
         """Tell a controller to end, as a signal would, start it again, and wait until it has what the others have."""

@@ -84,6 +84,18 @@ def test_a_leader_that_is_removed_sees_the_change_through_names_a_successor_and_
     assert cluster["a"].role is Role.FOLLOWER and cluster["b"].term == 2
 
 
+def test_members_are_written_again_only_while_they_are_the_members():
+    cluster = leader("abc")
+    cluster.tell("a", ChangeMembership(tuple("abc"), repeats=True))
+    cluster.run(100)
+    assert all(cluster[name].status().has_stored_members for name in "abc")
+    ask(cluster, "ab")
+    cluster.run(100)
+    cluster.tell("a", ChangeMembership(tuple("abc"), repeats=True))
+    cluster.run(100)
+    assert cluster["a"].configuration.members == {"a", "b"}
+
+
 def test_a_removed_follower_learns_of_it_and_disturbs_nobody():
     cluster = leader("abc")
     ask(cluster, "ab")
