@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import pty
-import select
 import stat
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from flurm.console.backups import Backups
 from tests.application.controllers import running, until, write_config
 from tests.application.test_commands import flurm
 from tests.core.world import World
+from tests.descriptors import readable
 from tests.power.site import Cloud
 from tests.thorough import thorough_only
 
@@ -166,7 +166,7 @@ def test_the_remote_console_talks_completes_and_remembers(config, tmp_path):
         deadline_s = time.monotonic() + 20
         while text not in seen:
             assert time.monotonic() < deadline_s, seen
-            if select.select([primary], [], [], 0.1)[0]:
+            if readable([primary], 0.1):
                 seen += os.read(primary, 4096).decode(errors="replace")
         seen = seen[seen.index(text) + len(text) :]
 

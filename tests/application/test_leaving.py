@@ -1,7 +1,6 @@
 """A controller that is told to end hands over first: nobody has to notice that it is gone, and clients do not."""
 
 import errno
-import select
 import socket
 import threading
 
@@ -11,6 +10,7 @@ from actors.net.listener import Listener
 from flurm.raft import election
 from tests.application.controllers import is_refused, until
 from tests.application.three import NAMES, Submitters, Three
+from tests.descriptors import writable
 from tests.thorough import thorough_only
 
 ELECTION_MS = [2500, 5000]
@@ -64,12 +64,12 @@ def test_who_calls_between_the_last_accept_and_the_close_is_refused_and_not_rese
         late.append(socket.socket())
         late[-1].setblocking(False)
         late[-1].connect_ex(listener.address)
-        select.select([], late[-1:], [], 10 if len(late) == 1 else 0)
+        writable(late[-1:], 10 if len(late) == 1 else 0)
 
     monkeypatch.setattr(listener, "_take_in", take_in_and_be_called)
     listener.leave(0.0)
     with late[0] as taken_in, late[1] as too_late:
-        select.select([], [too_late], [], 20)
+        writable([too_late], 20)
         errors = [each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for each in (taken_in, too_late)]
         assert (errors, listener.waiting()) == ([0, errno.ECONNREFUSED], 1)
 

@@ -14,7 +14,6 @@ import fcntl
 import ipaddress
 import json
 import os
-import select
 import shutil
 import signal
 import subprocess
@@ -22,6 +21,8 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from tests.descriptors import readable
 
 HOME = Path("/mnt/docker")
 PATIENCE_S = 240
@@ -96,7 +97,7 @@ class Container:
         if pid := self.pid:
             handle = os.pidfd_open(pid)
             signal.pidfd_send_signal(handle, signal.SIGTERM)
-            if not select.select([handle], [], [], PATIENCE_S)[0]:
+            if not readable([handle], PATIENCE_S):
                 sys.exit(f"{self.name} does not end")
         if Path(f"/run/netns/{self.name}").exists():
             for number, _ in enumerate(self.service.get("networks", ())):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-import select
 import socket
 import time
 from pathlib import Path
@@ -16,6 +15,7 @@ import yaml
 from flurm.rest import answers, operations, versions
 from flurm.web import asking, rest
 from tests.application.controllers import until
+from tests.descriptors import readable
 from tests.rest.doors import Door
 from tests.rest.served import OTHER, SLURM, SLURMDB, USER, submission
 
@@ -173,7 +173,7 @@ def test_who_never_ends_his_requests_holds_up_himself_alone(served, monkeypatch)
     with contextlib.ExitStack() as stack:
         unfinished = f"POST {SUBMIT} HTTP/1.1\r\nContent-Length: 9"
         stalled = [stack.enter_context(connected(served, USER, unfinished)) for _ in range(asking.AT_ONCE + 3)]
-        refused = until(lambda: select.select(stalled, [], [], 0)[0], 120)
+        refused = until(lambda: readable(stalled, 0), 120)
         assert refused[0].recv(12) == b"HTTP/1.1 503"
         assert served.door(OTHER).ask("GET", f"{SLURM}/nodes").status == 200
     until(lambda: served.door(USER).ask("GET", f"{SLURM}/nodes").status == 200, 120)
