@@ -115,6 +115,10 @@ class NoAnswer(NotRunning):
     is_there = True
 
 
+class NoSocket(NotRunning):
+    """A process has the state directory, and nobody listens there."""
+
+
 class NotYours(click.ClickException):
     """The control socket belongs to another user."""
 
@@ -194,7 +198,7 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
         why = told(error) if isinstance(error, OSError) else error
         return NoAnswer(f"the controller on {config.state_dir} gave no answer: {why}")
     if pid := _holder_of(config):
-        return NotRunning(
+        return NoSocket(
             f"process {pid} has {config.state_dir}, and no socket there: a controller that is starting or ending."
             f" If that stays, its socket was removed: `kill {pid}`, then `{starter_of(config)}`; running jobs go on"
         )

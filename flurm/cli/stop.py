@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import ask, read_config
+from flurm.cli.common import NoSocket, NotRunning, ask, read_config
 from flurm.cli.main import config_option
 from flurm.config import Config
 from flurm.config.nearby import CONTROL_SOCKET, is_started
@@ -24,14 +24,40 @@ POLL_S = 0.05
 @click.command(name="stop")
 @config_option
 def command(config_path: Path | None) -> None:
-    """Stop the running controller; running jobs go on."""
+    """Stop the running controller; running jobs go on.
+
+    One that is starting is waited for.
+    """
     config = read_config(config_path)
-    pid = ask(config, "/api/status")["pid"]
+    try:
+        pid = ask(config, "/api/status")["pid"]
+    except NoSocket:
+        click.echo(f"waiting for a controller that is starting or ending, {TIMEOUT_S:g} s at most", err=True)
+        pid = _awaited(config)
+    if pid is not None:
+        _stop(config, pid)
+    click.echo("stopped")
+
+
+def _awaited(config: Config) -> int | None:
+    """The pid of a controller that has no socket, once it answers; None where it has ended. Raises NotRunning."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while True:
+        try:
+            return int(ask(config, "/api/status")["pid"])
+        except NotRunning as error:
+            if not (error.is_there or isinstance(error, NoSocket)):
+                return None
+            if time.monotonic() > deadline_s:
+                raise
+        time.sleep(POLL_S)
+
+
+def _stop(config: Config, pid: int) -> None:
     controller = _open(config)
     ask(config, "/control/stop", method="POST")
     if not (_has_left(config) if controller is None else _has_ended(controller)):
         raise click.ClickException(f"the controller (pid {pid}) has not ended after {TIMEOUT_S:g} s")
-    click.echo("stopped")
 
 
 def _open(config: Config) -> int | None:

@@ -84,3 +84,25 @@ def test_a_sighup_to_a_controller_that_is_ending_is_no_error(tmp_path):
     ends = "stop = Application.stop; Application.stop = lambda self: (stop(self), send(signal.SIGHUP))"
     done = controller(tmp_path, f"Application.wait = lambda _: 'told'; {ends}")
     assert (done.returncode, '"error"' in done.stderr + done.stdout) == (0, False)
+
+
+@thorough_only
+@pytest.mark.parametrize("goes_on", ["start(self)", "sys.exit(0)"], ids=["comes up", "ends by itself"])
+def test_flurm_stop_waits_for_a_controller_that_has_no_socket_yet(tmp_path, goes_on):
+    path = str(write_config(tmp_path))
+    slow = (
+        "from flurm import preparing; start = preparing.read\n"
+        f"preparing.read = lambda self: (print('reads', flush=True), input(), {goes_on})[2]"
+    )
+    argv = [sys.executable, "-c", CONTROLLER.format(change=slow), "foreground", "--config", path]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, **pipes) as daemon:
+        try:
+            next(line for line in daemon.stdout if line == "reads\n")
+            with subprocess.Popen([sys.executable, "-m", "flurm.cli.main", "stop", "--config", path], **pipes) as stop:
+                first = stop.stdout.readline()
+                print(file=daemon.stdin, flush=True)
+                rest = stop.stdout.read()
+            assert ("waiting" in first, rest, stop.returncode, daemon.wait(5)) == (True, "stopped\n", 0, 0)
+        finally:
+            daemon.terminate()
