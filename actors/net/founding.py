@@ -17,12 +17,18 @@ from actors.net import introductions
 from actors.net.peers import PeerError, Peers
 from actors.surroundings import Surroundings
 from flurm.otp import OtpError, SystemPort
+from flurm.raft.effects import Reject
 from flurm.raft.events import ChangeMembership
 from flurm.raft.records import Configuration, Role
 from flurm.threads import helper
 
 AGAIN_S = 1.0
 PATIENCE_S = 5.0
+
+
+def write_down(system: SystemPort[Surroundings], members: Configuration) -> bool:
+    """Write the members to the log as they are; returns whether that is done. Raises OtpError."""
+    return not isinstance(system.call(CONSENSUS, ChangeMembership(members.voters, repeats=True), PATIENCE_S), Reject)
 
 
 class Founding:
@@ -48,6 +54,6 @@ class Founding:
         others = sorted(members.members - {self._peers.member})
         try:
             if all(introductions.ask(self._peers, name).addresses == members.addresses for name in others):
-                self._system.call(CONSENSUS, ChangeMembership(members.voters, repeats=True), PATIENCE_S)
+                write_down(self._system, members)
         except (PeerError, OtpError, msgspec.DecodeError):
             return  # one is not up yet, or is of a release that does not tell

@@ -14,7 +14,7 @@ import msgspec
 import structlog
 
 from actors.names import CONSENSUS
-from actors.net import foreign_log
+from actors.net import foreign_log, founding
 from actors.net.peers import PeerError
 from actors.surroundings import Surroundings
 from flurm.otp import OtpError, SystemPort
@@ -226,8 +226,7 @@ class Members:
                         f"{wish.member} is a member already, at {known}: to move it, "
                         f"`flurm cluster remove {wish.member}` first"
                     )
-                self._tell_all(now)
-                raise Refused(f"{wish.member} is a member already; if it has waited to be added, it is told so now")
+                raise Refused(f"{wish.member} is a member already{self._tell_founders()}")
             if self._peers is None:
                 raise Refused(
                     f"{self._member} has started without a certificate, and so talks to no other controller: give it "
@@ -246,12 +245,14 @@ class Members:
         learners = tuple(name for name in now.learners if name != wish.member)
         return ChangeMembership(voters, learners, {n: a for n, a in now.addresses.items() if n != wish.member})
 
-    def _tell_all(self, members: Configuration) -> None:
-        """Those who found a cluster have its members from their files alone. One of them that was started with
-        `raft_bootstrap = false` takes itself for a newcomer, and never stands for election, until the log says
-        otherwise. Raises OtpError."""
-        if len(members.voters) > 1:
-            self._system.call(CONSENSUS, ChangeMembership(members.voters, members.learners, repeats=True), PATIENCE_S)
+    def _tell_founders(self) -> str:
+        """A founder that was started with `raft_bootstrap = false` takes itself for a newcomer, and never stands for
+        election, until the log says otherwise. Returns what there is to say of that. Raises OtpError."""
+        status = self.status()
+        if status.has_stored_members or len(status.voters) < 2:
+            return ""
+        is_told = founding.write_down(self._system, status.configuration)
+        return f"; if it has waited to be added, {'it is told so now' if is_told else 'add it again in a moment'}"
 
     def _check_log_of(self, member: str, address: str) -> None:
         if foreign_log.is_foreign(self._system.env, self.status, member, address):

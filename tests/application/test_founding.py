@@ -2,9 +2,13 @@
 
 import time
 
+import pytest
+
 from actors.net import founding
-from actors.net.members import Members
+from actors.net.members import Members, Refused
 from flurm.cli import start
+from flurm.raft import membership
+from flurm.raft.effects import RejectReason
 from tests.application.controllers import until
 from tests.application.test_newcomer import flurm
 from tests.application.three import NAMES, Three
@@ -85,3 +89,25 @@ def test_the_columns_of_the_members_keep_their_order_where_the_first_is_down(tmp
         assert heading() == before
         Members(three.controllers["c3"].system).take_over()
         assert heading() == [each for each in before if each not in ("MATCH", "PHASE")]
+
+
+@thorough_only
+def test_a_founder_that_is_added_is_said_to_be_told_only_where_it_is(tmp_path, monkeypatch):
+    def refusal():
+        with pytest.raises(Refused, match="c2 is a member already") as refused:
+            Members(three.controllers["c1"].system).add("c2", three.raft_address("c2"))
+        return str(refused.value).partition("added, ")[2]
+
+    monkeypatch.setattr(founding.Founding, "look", lambda _: None)
+    three = Three(tmp_path, **CALM)
+    try:
+        for name in NAMES:
+            three.start_again(name)
+        until(lambda: three.leader("c1"))
+        with monkeypatch.context() as meanwhile:
+            meanwhile.setattr(membership, "_refusal", lambda *_: (RejectReason.TRANSFERRING, ""))
+            assert refusal() == "add it again in a moment"
+        assert [refusal(), refusal()] == ["it is told so now", ""]
+        until(lambda: all(status(three, name).has_stored_members for name in NAMES))
+    finally:
+        three.__exit__()
