@@ -201,7 +201,8 @@ def test_a_job_cannot_wait_for_one_that_waits_for_it():
     def circular(job_id, asked):
         return futile.circular(world.cluster, [world.job(job_id)], dependencies.parse(asked))
 
-    for each in (first, array, f"{array}_1", last):
+    assert code(circular(first, f"afterany:{first}:{last}")) is Refusal.DEPENDENCY
+    for each in (array, f"{array}_1", last):
         assert code(circular(first, f"afterany:{other}:{each}")) is Refusal.CIRCULAR_DEPENDENCY
     assert (circular(first, f"afterany:{other},singleton"), circular(last, f"afterok:{first}")) == (None, None)
 

@@ -28,19 +28,18 @@ def unknown(cluster: Cluster, asked: tuple[Dependency, ...]) -> Rejected | None:
 def circular(cluster: Cluster, jobs: Sequence[Job], asked: tuple[Dependency, ...]) -> Rejected | None:
     """Whether these jobs would wait for themselves, or for others that wait for them."""
     look, own = dependencies.Look(cluster, 0), {job.id for job in jobs}
-    left = list(dependencies.on(cluster, asked))
-    named = {(each.job_id, each.task_id) for each in left}
-    while left:
-        condition = left.pop()
+    reached = list(dependencies.on(cluster, asked))
+    named, directly = {(each.job_id, each.task_id) for each in reached}, len(reached)
+    for number, condition in enumerate(reached):  # which grows meanwhile
         for other in look.targets(condition) if condition.kind != SINGLETON else ():
             if other.state is not JobState.PENDING:
                 continue
             if other.id in own and not _is_one_of_many(other, condition):
-                return Rejected(Refusal.CIRCULAR_DEPENDENCY)
+                return Rejected(Refusal.DEPENDENCY if number < directly else Refusal.CIRCULAR_DEPENDENCY)
             for each in other.dependencies:
                 if (each.job_id, each.task_id) not in named:
                     named.add((each.job_id, each.task_id))
-                    left.append(each)
+                    reached.append(each)
     return None
 
 
