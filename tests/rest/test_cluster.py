@@ -226,11 +226,12 @@ def test_a_filter_in_the_body_counts_as_one_in_the_query(served):
     assert sorted(each["account"] for each in found) == ["left", "root"]
 
 
-@pytest.mark.parametrize("wish", ["without_parent_info", "without_parent_limits"])
-def test_associations_are_listed_without_what_they_inherit(served, wish):
+@pytest.mark.parametrize(("wish", "parent"), [("without_parent_info", ""), ("without_parent_limits", "root")])
+def test_associations_are_listed_without_what_they_inherit(served, wish, parent):
     ask = served.door().ask
     done(ask("POST", f"{SLURMDB}/accounts_association", {"association_condition": {"accounts": ["heir"]}}))
-    assert done(ask("GET", f"{SLURMDB}/associations?account=heir&{wish}"))["associations"][0]["qos"] == []
+    heir = done(ask("GET", f"{SLURMDB}/associations?account=heir&{wish}"))["associations"][0]
+    assert (heir["qos"], heir["parent_account"]) == ([], parent)
 
 
 def test_a_change_of_accounts_of_which_a_part_is_refused_changes_nothing(served):

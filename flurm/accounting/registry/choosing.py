@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from flurm.accounting.registry.draft import Draft, among, words
 from flurm.accounting.registry.shown import Shown
 from flurm.core.records.registry import Association, Registry
@@ -80,4 +82,5 @@ def seen(cond: DbAssocCond, draft: Draft) -> list[DbAssocMembers]:
     if draft.hides("users"):
         rows = [row for row in rows if draft.is_he(row.user) or draft.looks_after(row.account, row.cluster)]
     inherits = not flags & (Flag.WOPL | Flag.WOPI)
-    return [shown.association(row, inherits=inherits, raw_qos=Flag.RAW_QOS in flags) for row in rows]
+    found = [shown.association(row, inherits=inherits, raw_qos=Flag.RAW_QOS in flags) for row in rows]
+    return [replace(each, parent_acct=None) for each in found] if Flag.WOPI in flags else found
