@@ -131,7 +131,7 @@ def bootstrap(
     if force or not (directory / CA).exists():
         _make_authority(directory, cluster or read_config(config_path).cluster_name, CA_DAYS, force)
     authority = _authority(directory)
-    if cluster is not None and authority.cluster != cluster:
+    if cluster is not None and not tls.is_same_cluster(authority.cluster, cluster):
         raise click.ClickException(f"{directory / CA} is the authority of {authority.cluster}, not of {cluster}")
     for name in dict.fromkeys(names):
         _issue(authority, name, (), days, directory / name, force)

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from flurm.tls.names import cluster_uri, controller_uri, parse_uri
+from flurm.tls.names import cluster_uri, controller_uri, is_same_cluster, parse_uri
 
 BACKDATED = timedelta(hours=1)
 """A certificate holds a little earlier than it was made: clocks of machines differ."""
@@ -120,7 +120,7 @@ def renew(authority: Authority, old: x509.Certificate, *, now_s: float, days: in
     """A new certificate, with a new key, for whom the old one is. Raises ValueError where that is no controller of the
     authority's cluster."""
     said = Description.of(old)
-    if said.kind != "controller" or said.cluster != authority.cluster:
+    if said.kind != "controller" or not is_same_cluster(said.cluster, authority.cluster):
         raise ValueError(f"expected the certificate of a controller of cluster {authority.cluster}")
     return issue(authority, said.name, said.hosts, now_s=now_s, days=days)
 

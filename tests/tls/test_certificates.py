@@ -156,6 +156,12 @@ def test_only_an_authority_that_the_controller_believes_renews_and_all_stay_beli
     assert (flurm_cert("renew", "--ca", other, place)[0], (place / "ca.pem").read_bytes()) == (0, both)
 
 
+def test_a_cluster_is_the_same_in_other_capitals(bootstrapped):
+    assert flurm_cert("bootstrap", "--cluster", "Blue", bootstrapped, "ctl3")[0] == 0
+    authority = tls.Authority.of(tls.new_authority("Blue", now_s=NOW_S, days=30))
+    assert tls.renew(authority, read_certificate(bootstrapped / "ctl1" / "cert.pem"), now_s=NOW_S, days=30)
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_what_root_renews_stays_the_controllers_to_read(bootstrapped):
     for file in (bootstrapped / "ctl1").iterdir():
