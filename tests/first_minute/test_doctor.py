@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import shutil
 import socket
 import threading
 import time
@@ -167,6 +168,29 @@ def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, f
     Path("made/a").rename("state/tls")
     assert "cert.pem expires in 3 days -> `flurm cert renew`" in doctor("keys", "warning")
     assert f"no controller answers at 127.0.0.1:{ports[1]}" in doctor("cluster", "failure")
+
+
+@thorough_only
+@pytest.mark.parametrize("count", [1, 3], ids=["alone", "of three"])
+def test_certificates_that_a_start_would_refuse(doctor, flurm, count):
+    key_at("key")
+    ports = free_ports(4)
+    places = [f"port = {load('flurm.toml').slurmctld_port}"]
+    places += [f"port = {ports[at]}, raft_port = {ports[at + 2]}" for at in (0, 1)]
+    listed = [f'{{name = "{name}", host = "127.0.0.1", {where}}}' for name, where in zip("abc", places, strict=True)]
+    add(f'munge_key = "key"\ncontrollers = [{", ".join(listed[:count])}]')
+    assert flurm("cert", "bootstrap", "--cluster", "test", "made", "a", "b").status == 0
+    assert flurm("cert", "bootstrap", "--cluster", "test", "other", "a").status == 0
+    shutil.copytree("made/b", "state/tls")
+    assert "is the certificate of controller b of cluster test, expected controller a" in doctor("keys", "failure")
+    shutil.copy("made/a/cert.pem", "state/tls")
+    assert "do not go together" in doctor("keys", "failure")
+    shutil.copy("made/a/key.pem", "state/tls")
+    assert doctor("keys", "failure") == doctor("keys", "warning") == ""
+    Path("state/tls/key.pem").chmod(0o644)
+    assert "key.pem is open to everybody -> chmod" in doctor("keys", "warning")
+    shutil.copy("other/ca.pem", "state/tls")
+    assert "was not issued by" in doctor("keys", "failure")
 
 
 def test_a_node_that_lists_the_controllers_as_they_do_is_not_taken_for_one(doctor):

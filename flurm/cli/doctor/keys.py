@@ -90,13 +90,18 @@ def _provider(config: Config) -> Iterator[Finding]:
 
 def _certificates(config: Config) -> Iterator[Finding]:
     try:
-        if tls_files(config) is None:
+        if tls_files(config) is None and not os.access(config.raft_certificate, os.F_OK):
             return
+        from flurm.preparing import check_certificates  # loads the controller, which few hosts need for this
+
+        check_certificates(config)
         described = {path: describe(Path(path)) for path in (config.raft_ca, config.raft_certificate)}
     except (ConfigError, CertificateError) as error:
         wrong, _, advice = str(error).partition("; ")
         yield failure(wrong, advice or "see Several controllers in docs/operations.md")
         return
+    if Path(config.raft_key).stat().st_mode & NOT_FOR_OTHERS:
+        yield warning(f"{config.raft_key} is open to everybody", f"chmod o= {config.raft_key}")
     for path, it in described.items():
         days = (it.until_s - time.time()) / _DAY_S
         renew = "`flurm cert ca` makes another" if it.kind == "authority" else "`flurm cert renew`"
