@@ -5,16 +5,17 @@ from __future__ import annotations
 import contextlib
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 _ENDS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 
 @contextlib.contextmanager
-def uninterrupted() -> Iterator[None]:
+def uninterrupted() -> Iterator[Sequence[int]]:
     """The first of these signals takes effect after the block, a second one at once: the work may hang.
 
     A block that fails has its error told instead. Other threads than the main one get no signals, and just do the work.
+    It gives the signals that have come so far, for work that has places where it can stop.
     """
     is_main = threading.current_thread() is threading.main_thread()
     before = {each: how for each in _ENDS if is_main and (how := signal.getsignal(each)) not in (None, signal.SIG_IGN)}
@@ -31,7 +32,7 @@ def uninterrupted() -> Iterator[None]:
     for number in before:
         signal.signal(number, put_off)
     try:
-        yield
+        yield came
     finally:
         as_before()
     if came:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.net.joining.asking import JoinFailed, fetch_key
+from actors.net.joining.asking import CalledOff, JoinFailed, fetch_key
 from actors.net.joining.tokens import BadToken, Claims, read
 from flurm.storage import trusted_paths
 from flurm.uninterrupted import uninterrupted
@@ -39,10 +40,18 @@ def hide_argument(text: str) -> None:
 def ensure_key(claims: Claims, token: str, path: Path, node: str, tell: Callable[[str], None] | None = None) -> bool:
     """Have the cluster's key in the file at `path`; whether it was fetched now. Raises JoinFailed, OSError.
 
-    A key that is there stays, so that a node can be restarted long after its token has expired.
+    A key that is there stays, so that a node can be restarted long after its token has expired. SIGINT and SIGTERM
+    wait for the answer of a controller that is being asked, but not for the next one.
     """
     if path.exists():
         return False
+    with uninterrupted() as came, contextlib.suppress(CalledOff):
+        ends = {signal.SIGINT, signal.SIGTERM}
+        _keep(path, lambda: fetch_key(claims, token, node, tell=tell, is_wanted=lambda: ends.isdisjoint(came)))
+    return path.exists()
+
+
+def _keep(path: Path, fetch: Callable[[], bytes]) -> None:
     os.close(trusted_paths.make_directory(path.parent))
     draft = path.with_name(f".{path.name}.{os.getpid()}")
     draft.unlink(missing_ok=True)
@@ -51,11 +60,9 @@ def ensure_key(claims: Claims, token: str, path: Path, node: str, tell: Callable
             file.write(b"\0")  # asking uses the token up: first see that there is room for the answer
             file.flush()
             file.seek(0)
-            with uninterrupted():
-                file.write(fetch_key(claims, token, node, tell=tell))
-                file.flush()
-                os.fsync(file.fileno())
-                draft.rename(path)
+            file.write(fetch())
+            file.flush()
+            os.fsync(file.fileno())
+            draft.rename(path)
     finally:
         draft.unlink(missing_ok=True)
-    return True

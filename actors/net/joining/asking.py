@@ -26,19 +26,29 @@ class JoinFailed(Exception):
     """No controller gave the key; the text says what each one said."""
 
 
+class CalledOff(Exception):
+    """The key was not wanted any more."""
+
+
 class _Refused(Exception):
     """For good: no other controller will say otherwise."""
 
 
 def fetch_key(
-    claims: Claims, token: str, node: str, *, patience_s: float = PATIENCE_S, tell: Callable[[str], None] | None = None
-) -> bytes:
-    """The cluster's MUNGE key; `tell` hears once why that is waited for. Raises JoinFailed."""
+    claims: Claims, token: str, node: str, *, patience_s: float = PATIENCE_S, tell: Callable[[str], None] | None = None,
+    is_wanted: Callable[[], bool] = lambda: True,
+) -> bytes:  # fmt: skip
+    """The cluster's MUNGE key; `tell` hears once why that is waited for.
+
+    Raises JoinFailed, and CalledOff where `is_wanted` says no, which is asked before each controller is.
+    """
     wish = Join(token.strip(), node, secrets.token_urlsafe(24))
     deadline_s = time.monotonic() + patience_s
     while True:
         said = []
         for door in claims.doors:
+            if not is_wanted():
+                raise CalledOff
             try:
                 return _ask(door, claims, wish)
             except _Refused as refusal:
