@@ -154,6 +154,8 @@ class Application:
         self.peering = preparing.peering_of(config, self.listener)
         self.system = self._furnished(system, authority, reading)
         self.system.env.export = preparing.export_of(self.system)
+        if config.join_port:
+            self.join_door = self.system.env.join_door = preparing.join_door_of(config, self.system, join_key)
         self._reconfiguring = Reconfiguring(self.system, self._read_again, self._configure_live, self._find_plugins)
         if self.peering is not None:
             self.peering.join(self.system)
@@ -163,8 +165,6 @@ class Application:
             self._let_clients_in()
             self._await_http()
         client_conf.write(config)
-        if config.join_port:
-            self.join_door = self.system.env.join_door = preparing.join_door_of(config, self.system, join_key)
         if config.embedded_node_name is not None:
             self._node = EmbeddedNode(lambda: self.config, self.config_path, self._files)
 

@@ -18,20 +18,21 @@ from unittest import mock
 import msgspec
 import pytest
 
-from actors.net.joining import door, tokens
+from actors.net.joining import door, messages, tokens
 from actors.net.joining.asking import JoinFailed, fetch_key
 from actors.net.joining.door import AT_ONCE
 from actors.net.joining.tokens import read
 from actors.net.members import Members
 from flurm import tls
+from flurm.application import Application, StartFailed
 from flurm.cli.flurmd import _reader
 from flurm.cli.join import ensure_key
-from flurm.config import munge_key_path
+from flurm.config import load, munge_key_path
 from flurm.console.join_tokens import JoinTokens
 from flurm.console.refused import Refused
 from flurm.tls.files import CA, CERTIFICATE, KEY
 from protocol.auth.tokens import TokenKey
-from tests.application.controllers import free_ports, running, until
+from tests.application.controllers import free_ports, running, until, write_config
 from tests.application.three import KEY as SHARED_KEY
 from tests.application.three import NAMES, Three
 from tests.thorough import thorough_only
@@ -216,6 +217,107 @@ def test_any_of_three_controllers_makes_a_token_good_and_the_leader_gives_the_ke
         assert fetch_key(claims, token, "n2") == SHARED_KEY, "c1 and c2 send it on"
         with pytest.raises(JoinFailed, match="as often as it may be, by n1, n2"):
             fetch_key(claims, token, "n3")
+
+
+def certify(place, cluster, name):
+    """Put the three files of a controller, of a new authority, into its state directory below `place`."""
+    authority = tls.Authority.of(tls.new_authority(cluster, now_s=time.time(), days=99))
+    issued = tls.issue(authority, name, now_s=time.time(), days=99)
+    tls.write(place / "state" / "tls", tls.Bundle.of_controller(authority, issued))
+    return place / "state" / "tls"
+
+
+def joins(controller, token=None):
+    token = token or JoinTokens(controller.system).create()
+    key = Path(munge_key_path(controller.config)).read_bytes()
+    return fetch_key(read(token), token, "n", patience_s=0) == key
+
+
+@thorough_only
+@pytest.mark.parametrize(("certified", "configured"), [("Lab", "lab"), ("lab", "Lab")])
+def test_capitals_in_the_names_of_a_certificate_keep_no_node_out(tmp_path, certified, configured):
+    certify(tmp_path, certified, "Head.Lab")
+    with running(tmp_path, join_port=free_ports(1)[0], cluster_name=configured, controller_name="Head.Lab") as head:
+        assert joins(head)
+
+
+@thorough_only
+def test_nodes_join_a_single_controller_whose_cluster_was_renamed(tmp_path):
+    (port,) = free_ports(1)
+    with running(tmp_path, join_port=port, controller_name="old") as first:
+        token = JoinTokens(first.system).create()
+    with running(tmp_path, join_port=port, controller_name="new") as on_a_renamed_host:
+        assert joins(on_a_renamed_host, token)
+    with running(tmp_path, join_port=port, controller_name="new", cluster_name="lab") as renamed:
+        assert joins(renamed)
+
+
+@thorough_only
+def test_a_single_controller_that_has_lost_its_own_key_makes_another(tmp_path):
+    (port,) = free_ports(1)
+    with running(tmp_path, join_port=port) as first:
+        Path(first.join_door.files.key).unlink()
+    with running(tmp_path, join_port=port) as again:
+        assert joins(again)
+
+
+@thorough_only
+def test_a_controller_whose_join_port_is_taken_fails_before_it_seems_to_serve(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        path = write_config(tmp_path, join_port=other.getsockname()[1])
+        application = Application(load(path), path)
+        application.before_clients = lambda: pytest.fail("clients were let in")
+        with pytest.raises(StartFailed, match="cannot let nodes join"):
+            application.start()
+
+
+@thorough_only
+def test_nodes_join_while_new_certificates_are_copied_one_file_after_the_other(tmp_path):
+    used, new = certify(tmp_path, "test", "a"), certify(tmp_path / "new", "test", "a")
+    with running(tmp_path, join_port=free_ports(1)[0], controller_name="a") as head:
+        token = JoinTokens(head.system).create(uses=9)
+        for name in (CERTIFICATE, KEY):
+            (new / name).replace(used / name)
+            assert joins(head, token)
+        (new / CA).replace(used / CA)
+        assert joins(head)
+
+
+@pytest.fixture
+def ctrl_c():
+    """Heard, here and in children: a shell ignores it for tests that it runs in the background."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)
+
+
+@thorough_only
+@pytest.mark.usefixtures("ctrl_c")
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, -signal.SIGTERM), (signal.SIGINT, 1)])
+def test_a_node_that_waits_for_the_key_ends_when_it_is_told_to(controller, tmp_path, number, status):
+    claims = msgspec.structs.replace(
+        read(JoinTokens(controller.system).create()), doors=(f"127.0.0.1:{free_ports(1)[0]}",)
+    )
+    with flurmd(tmp_path, tokens.seal(controller.join_door.key, claims, time.time()), "guest") as node:
+        until(lambda: "no controller gives the key yet" in (tmp_path / "out").read_text(), 30)
+        node.send_signal(number)
+        assert node.wait(15) == status
+    assert not list((tmp_path / "state").iterdir())
+
+
+@pytest.mark.usefixtures("ctrl_c")
+def test_a_key_that_is_on_its_way_is_kept_in_spite_of_ctrl_c(controller, tmp_path, monkeypatch):
+    token, send = JoinTokens(controller.system).create(), messages.send
+
+    def interrupted(connection, message):
+        if isinstance(message, messages.Join):
+            signal.raise_signal(signal.SIGINT)
+        send(connection, message)
+
+    monkeypatch.setattr(messages, "send", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        ensure_key(read(token), token, tmp_path / "key", "guest")
+    assert (tmp_path / "key").read_bytes() == Path(munge_key_path(controller.config)).read_bytes()
 
 
 def shaken_hands(address):

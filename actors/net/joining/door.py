@@ -27,6 +27,7 @@ from actors.net.joining import messages, tokens
 from actors.net.joining.messages import Answer, Join, TooLong
 from actors.net.joining.places import Places
 from actors.net.joining.tokens import BadToken
+from actors.net.peers.identity import Tls
 from flurm import tls
 from flurm.config import Config, TlsFiles
 from flurm.config.addresses import uses_ipv6
@@ -35,7 +36,7 @@ from flurm.core.effects import Rejected
 from flurm.net.ports import listening_at_all_of
 from flurm.otp import OtpError
 from flurm.threads import helper
-from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError, read_certificate
+from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError
 from flurm.tls.making import DAY_S
 
 AT_ONCE = 64
@@ -57,7 +58,7 @@ def own_files(config: Config) -> TlsFiles:
     """
     place = Path(config.state_dir) / "join"
     files = TlsFiles(*(str(place / name) for name in (CA, CERTIFICATE, KEY)))
-    if not _is_good(place / CERTIFICATE):
+    if not _is_good(place, config.cluster_name):
         authority_made = tls.new_authority(config.cluster_name, now_s=time.time(), days=OWN_DAYS)
         authority = tls.Authority.of(authority_made)
         issued = tls.issue(authority, config.member_name, now_s=time.time(), days=OWN_DAYS)
@@ -65,18 +66,22 @@ def own_files(config: Config) -> TlsFiles:
     return files
 
 
-def _is_good(path: Path) -> bool:
-    return path.exists() and read_certificate(path).not_valid_after_utc.timestamp() > time.time() + RENEWED_BEFORE_S
+def _is_good(place: Path, cluster: str) -> bool:
+    if not all((place / name).exists() for name in (CA, CERTIFICATE, KEY)):
+        return False
+    said = tls.describe(place / CERTIFICATE)
+    return tls.is_same_cluster(said.cluster, cluster) and said.until_s > time.time() + RENEWED_BEFORE_S
 
 
 class JoinDoor:
-    """The port and who stands at it; outlives every process of the tree. Raises OSError."""
+    """The port and who stands at it; outlives every process of the tree. Raises OSError, CertificateError."""
 
     def __init__(self, config: Config, system: Any, files: TlsFiles, munge_key: bytes) -> None:
         self.files = files
         self.key = tokens.key_of(munge_key)
         self._munge_key = munge_key
         self._cluster = config.cluster_name
+        self._shown = self._read()
         self._system = system
         self._places = Places(AT_ONCE)
         self._closed = False
@@ -120,11 +125,18 @@ class JoinDoor:
             plain.close()
 
     def _context(self) -> ssl.SSLContext:
-        """Made for each node anew, so that a renewed certificate counts at once."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.num_tickets = 0
-        context.load_cert_chain(self.files.certificate, self.files.key)
+        """Made for each node anew, so that a renewed certificate counts at once, where its files go together."""
+        try:
+            self._shown = self._read()
+        except CertificateError as error:
+            log.error("new certificate not taken", reason=str(error))
+        return self._shown
+
+    def _read(self) -> ssl.SSLContext:
+        """As for the other controllers, but that a node has no certificate, and takes a controller of any name."""
+        name = tls.describe(Path(self.files.certificate)).name
+        context = Tls(self.files, self._cluster, name).contexts().server
+        context.verify_mode = ssl.CERT_NONE
         return context
 
     def _answer(self, line: bytes, plain: socket.socket, peer: str) -> Answer:
