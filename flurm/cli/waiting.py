@@ -17,7 +17,9 @@ def what_for(status: dict[str, Any], config: Config) -> str:
         case "to be added" | "a majority" if _days_left(status) < 0:
             return f"for a certificate, as its own has expired: {_RENEW}"
         case "to be added":
-            return f"to be added: have a controller of the cluster run\n{_addition(config)}"
+            return f"to be added: have a controller of the cluster run\n{_addition(config)}{_distrust(status)}"
+        case "a majority" if status.get("distrust"):
+            return f"for certificates that go together with those of the others.{_distrust(status)}"
         case "a majority":
             members: dict[str, str] = status.get("members") or config.members()
             others = ", ".join(sorted(members.keys() - {config.member_name})) or "the others"
@@ -36,6 +38,12 @@ def of_certificate(status: dict[str, Any]) -> str:
         "has expired, and no connection to the others can be made anew" if days < 0 else f"expires in {int(days)} days"
     )
     return f"{ends}: {_RENEW}"
+
+
+def _distrust(status: dict[str, Any]) -> str:
+    """Further lines about the others that run, and with which a certificate was not accepted."""
+    reasons = "".join(f"\n    {name}: {why}" for name, why in sorted(status.get("distrust", {}).items()))
+    return reasons and f"\nWith these a certificate is not accepted (see Certificates in docs/operations.md):{reasons}"
 
 
 def _days_left(status: dict[str, Any]) -> float:

@@ -74,6 +74,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "serves": system.env.listener.is_open,
             "awaits_own_node": _is_awaited(cluster, config.embedded_node_name),
             "certificate_until_s": system.env.peers.certificate_until_s if system.env.peers else None,
+            "distrust": system.env.peers.distrust() if system.env.peers else {},
             "awaits_restart": awaiting_restart(config, system.env.reading.config) if system.env.reading else [],
             "waits_for": system.env.published.waits_for(config.member_name),
             "members": system.env.published.members.addresses,

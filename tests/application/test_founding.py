@@ -1,11 +1,13 @@
 """Controllers that have their members from their files alone."""
 
+import shutil
 import time
 
 import pytest
 
 from actors.net import founding
 from actors.net.members import Members, Refused
+from flurm import tls
 from flurm.cli import start
 from flurm.raft import membership
 from flurm.raft.effects import RejectReason
@@ -111,3 +113,26 @@ def test_a_founder_that_is_added_is_said_to_be_told_only_where_it_is(tmp_path, m
         until(lambda: all(status(three, name).has_stored_members for name in NAMES))
     finally:
         three.__exit__()
+
+
+@thorough_only
+@pytest.mark.parametrize("trusts_them", [False, True], ids=["on both sides", "on the others' side"])
+def test_a_member_with_a_certificate_of_another_authority_is_not_told_to_start_the_others(
+    tmp_path, monkeypatch, trusts_them
+):
+    monkeypatch.setattr(start, "ELECTION_S", 0.5)
+    with Three(tmp_path, **CALM) as three:
+        three.controllers["c3"].stop()
+        path, files = three.controllers["c3"].config_path, tmp_path / "c3/state/tls"
+        theirs = (files / "ca.pem").read_text()
+        shutil.rmtree(files)
+        authority = tls.Authority.of(tls.new_authority("three", now_s=time.time(), days=99))
+        tls.write(files, tls.Bundle.of_controller(authority, tls.issue(authority, "c3", now_s=time.time(), days=99)))
+        (files / "ca.pem").write_text((files / "ca.pem").read_text() + theirs * trusts_them)
+        try:
+            flurm("start", path)
+            until(lambda: "for certificates that go together" in flurm("status", path).output)
+            told = flurm("status", path).output
+            assert "c1" in told and "start c1" not in told and "cluster add" not in told
+        finally:
+            flurm("stop", path)

@@ -6,7 +6,9 @@ answers to calls come back the same way. So each side needs to care for nothing 
 
 from __future__ import annotations
 
+import contextlib
 import random
+import re
 import socket
 import ssl
 import threading
@@ -38,6 +40,7 @@ SHORTEST_S, LONGEST_S = 0.05, 1.0
 """How long after a failure it is tried again; twice as long each time, less up to half by chance."""
 SOON_S = 0.2
 """Who has something to send has it tried again so long after the last failure."""
+_DISTRUST = re.compile(r"Stranger|SSLCertVerificationError|SSLError: .*_ALERT_")
 STEADY_S = 1.0
 """A connection that held so long was none of the failures."""
 KEPT_AWAY = 16
@@ -90,6 +93,11 @@ class Link:
     def is_connected(self) -> bool:
         """Whether the other side has let us in."""
         return self._connection is not None
+
+    @property
+    def distrust(self) -> str:
+        """Why the last try failed, where somebody is there and a certificate, its or ours, was not taken."""
+        return self.last_error if not self.is_connected and _DISTRUST.match(self.last_error) else ""
 
     def send(self, data: bytes) -> None:
         """Send a frame that may get lost; never blocks."""
@@ -201,7 +209,8 @@ class Link:
             raise Stranger(f"its certificate is of {name!r}, expected {self.name!r}")
         self._own.complaints.warn_of_end(name, self.until_s, time.time())
         own = self._own.tls
-        wire.write_frame(tls, Hello(OLDEST, VERSION, own.cluster, own.member, self.name, self.lane), deadline_s)
+        with contextlib.suppress(ssl.SSLEOFError, ConnectionError):  # who refuses our certificate has said so: read it
+            wire.write_frame(tls, Hello(OLDEST, VERSION, own.cluster, own.member, self.name, self.lane), deadline_s)
         welcome = wire.read_frame(tls, deadline_s)
         if not isinstance(welcome, Welcome) or welcome.member != self.name:
             raise FrameError(f"expected Welcome, came {type(welcome).__name__}")

@@ -177,6 +177,10 @@ class Peers:
         """How it is with each of the others, by name."""
         return {name: _status(name, peer) for name, peer in self._peers.items()}
 
+    def distrust(self) -> dict[str, str]:
+        """The others that run and are not talked to because of a certificate, each with the reason."""
+        return {name: why for name, peer in self._peers.items() if (why := peer.links[Lane.RAFT].distrust)}
+
     def _peer(self, name: str, address: str) -> _Peer:
         counters = {lane: Counters() for lane in Lane}
         links = {lane: Link(self._own, name, address, lane, counters[lane]) for lane in Lane}
