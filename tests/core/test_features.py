@@ -46,12 +46,22 @@ def test_counts_leave_the_other_nodes_free():
 
 
 @pytest.mark.parametrize(
-    "text", ["&a", "a&", "a|", "[a", "a]", "(a", "a)", "*2", "a**2", "a*x", "a b", "[]", "(" * 50 + "a"]
+    "text",
+    [
+        *("&a", "&", "a&,", "a||b", "(a|)", "[a|b|]", "[a*1&b*1&]", "(a&"),
+        *("[a", "a]", "(a", "a)", "*2", "a**2", "a*x", "a b", "[]", "(" * 50 + "a"),
+    ],
 )
 def test_what_is_no_expression_is_refused(text):
     with pytest.raises(BadExpression):
         parse(text)
     assert check(text, {"a", "b"}) is Refusal.INVALID_FEATURE
+
+
+@pytest.mark.parametrize("operator", "&,|")
+@pytest.mark.parametrize("text", ["a", "a|b", "a&b", "(a|b)", "[a|b]", "a*1"])
+def test_an_operator_at_the_very_end_says_nothing(text, operator):
+    assert parse(text + operator) == parse(text)
 
 
 def test_every_feature_must_be_one_that_some_node_has():

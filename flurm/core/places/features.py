@@ -216,8 +216,11 @@ class _Parser:
     def in_turn(self) -> Expression:
         parts, are_either = [self.one()], [True]
         while self.kind in ("&", ",", "|"):
-            are_either.append(self.kind == "|")
+            is_either = self.kind == "|"
             self.advance()
+            if self.kind is None:  # a script has made the list in a loop, or with a variable that is empty
+                break
+            are_either.append(is_either)
             parts.append(self.one())
         end = len(parts) - are_either[::-1].index(True)  # what follows the last alternative holds for all of them
         head, joints = parts[:end], tuple(are_either[:end])
