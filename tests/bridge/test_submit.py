@@ -7,14 +7,16 @@ import msgspec
 import pytest
 
 from flurm.bridge.calls import Call
+from flurm.bridge.jobs.fields import given
 from flurm.bridge.readable import make_readable
 from flurm.bridge.users import host_of
 from flurm.core.apply import apply
 from flurm.core.commands import SubmitJob, decode, encode
 from flurm.core.effects import Rejected, Submitted
 from flurm.core.jobs.targets import ArrayRequest
-from flurm.core.places.asks import TEXTS, asks_of
+from flurm.core.places.asks import TEXTS, Ask, asks_of
 from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL64, MessageType
 from tests.bridge.sent import ALICE, BOB, NOW_S, RELEASES, ROOT, SLURM, Blobs, ask, context, description, sent
@@ -222,3 +224,13 @@ def test_none_of_what_the_site_lacks_may_be_asked_for(field, kind):
 
 def test_an_empty_gres_of_a_newer_client_asks_for_none():
     assert submitted(description(tres_per_node="gres/")).spec.tres_per_node is None
+
+
+@pytest.mark.parametrize("text", ["gres/gpu:1,gres/", "gres/,gres/gpu:1", "gres:gpu:1,gres:"])
+def test_an_empty_item_in_a_list_of_generic_resources_asks_for_nothing(text):
+    assert asks_of(JobSpec(user_id=ALICE, tres_per_node=text)) == (Ask("gpu", per_node=1),)
+
+
+@pytest.mark.parametrize(("text", "meant"), [("r,", "r"), (",r", "r"), ("r,,s", "r,s"), (",", ",")])
+def test_an_empty_item_beside_reservations_names_none(text, meant):
+    assert given(description(reservation=text))["reservation"] == meant

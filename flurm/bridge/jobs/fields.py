@@ -223,6 +223,8 @@ def given(record: JobDescription) -> Changes:
         found[name] = value
     if record.partition is not None:
         found["partitions"] = tuple(part for part in record.partition.split(",") if part)
+    if record.reservation:  # commas alone name none that there is
+        found["reservation"] = ",".join(filter(None, record.reservation.split(","))) or record.reservation
     if record.pn_min_memory != NO_VAL64:
         found |= _memory(record.pn_min_memory)
     if found.get("tres_per_node") == "gres/":  # --gres= as clients from 23.11 on send it

@@ -72,10 +72,11 @@ def valid_asks_of(spec: Any) -> tuple[Ask, ...]:
 
 
 def counts_in(text: str | None) -> dict[tuple[str, str], int]:
-    """By name and type; what is no generic resource is passed over. Raises BadGres."""
+    """By name and type; what is no generic resource is passed over, as the nothing after `--gres=gpu:1,` is.
+    Raises BadGres."""
     found = {}
     for item in (text or "").split(","):
-        if item.startswith(("gres:", "gres/")) and item[5:].lower() != "none":
+        if item.startswith(("gres:", "gres/")) and item[5:].lower() not in ("", "none"):
             name, *rest = item[5:].replace("=", ":").split(":")
             count = count_in(rest[-1], name) if rest else None
             kind = rest if count is None else rest[:-1]
