@@ -202,6 +202,19 @@ def test_a_release_in_an_inactive_partition_is_done_and_answered_with_what_keeps
     assert world.job(job_id).reason is Reason.PARTITION_INACTIVE
 
 
+def test_a_change_that_is_made_in_spite_of_its_answer_is_made_for_tasks_too():
+    world = World()
+    array, held = world.submit(array="0-3"), world.submit(array="0-3", hold=True)
+    world.do(c.UpdatePartition(now_s=1, user_id=ROOT, name="debug", state=PartitionState.INACTIVE))
+    assert code(world.update(f"{array}_[1-2]", priority=7)) is Refusal.PRIORITY_MAY_CHANGE
+    assert code(world.update(f"{held}_1", priority=UNLIMITED)) is Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE
+    assert code(world.update(f"{held}_2", user=BOB, priority=UNLIMITED)) is Refusal.USER_ID_MISSING
+    own = [job for _, job in sorted(world.cluster.jobs.items()) if job.array.task_id is not None]
+    assert [(job.array.task_id, job.hold, job.priority == 7) for job in own] == [
+        (1, None, True), (2, None, True), (1, None, False)
+    ]  # fmt: skip
+
+
 def test_a_held_job_need_not_fit_yet():
     world = World()
     job_id = world.submit(hold=True, memory_per_node_mib=1 << 20)

@@ -20,7 +20,10 @@ def on_target(cluster: Cluster, target: Target, act: Callable[[Cluster, Job], Ou
     if not ids or target.tasks.bit_length() > cluster.settings.max_array_size:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     outcome = _on_jobs(cluster_after, ids, act)
-    return rejected(cluster, outcome.reply.code, outcome.reply.text) if isinstance(outcome.reply, Rejected) else outcome
+    is_done_anyway = outcome.cluster is not cluster_after and cluster.machine_version >= 2
+    if isinstance(outcome.reply, Rejected) and not is_done_anyway:
+        return Outcome(cluster, outcome.reply)  # the tasks stay in one record
+    return outcome
 
 
 def _split_tasks(cluster: Cluster, target: Target) -> tuple[Cluster, list[int]]:
