@@ -23,8 +23,13 @@ from flurm.core.records.jobs import Script
 _encoder = encoding.encoder()
 _TARGET = re.compile(r"\d+(?:_(?:\d+|\*|\[[^\]]*\]))?")
 """What named a job then; other names that do today were refused, and stay so."""
-_NEW_FORMS = re.compile(r"(?:^|[,?])\s*[0-9]|[\[(]")
-"""What no dependency had then, and some have today."""
+_ONE = r"[0-9]+(?:_(?:[0-9]+|\*))?"
+_CONDITION = re.compile(rf"singleton:?|after(?::{_ONE}(?:\+[0-9]+)?)+|[a-z]+(?::{_ONE})+", re.IGNORECASE)
+"""The forms that a part of a dependency had then; today there are more."""
+_NEW_FEATURES = re.compile(r"[&,|]\s*$|\)\s*\*")
+"""What no feature expression had then, and some have today."""
+_NO_FEATURES = "&"
+"""An update to it is refused for each job as one with a bad text was, so that tasks get the same records and ids."""
 _ANY_DEPENDENCY = msgspec.msgpack.encode("dependency")
 
 
@@ -40,6 +45,8 @@ def rewritten(data: bytes) -> bytes:
         return data
     if isinstance(command.get("target"), str):
         command["target"] = _target(command["target"])
+        if _NEW_FEATURES.search(command.get("spec_changes", {}).get("features") or ""):
+            command["spec_changes"]["features"] = _NO_FEATURES
     if isinstance(command.get("targets"), list):
         command["targets"] = [_target(each) if isinstance(each, str) else each for each in command["targets"]]
     if isinstance(command.get("array"), str):
@@ -67,13 +74,18 @@ def _array(text: str) -> targets.ArrayRequest:
 
 
 def _read_dependency(command: dict[str, Any], text: str | None) -> None:
-    found = (None if _NEW_FORMS.search(text) else dependencies.parse(text)) if text else ()
+    found = (dependencies.parse(text) if _was_a_dependency(text) else None) if text else ()
     if found is not None:
         command["dependencies"] = found
     elif "spec" in command:
         command["array"] = targets.ArrayRequest()
     else:
-        command["target"] = targets.Target(0)
+        command["spec_changes"]["features"] = _NO_FEATURES
+
+
+def _was_a_dependency(text: str) -> bool:
+    """Its parts were joined by commas or by question marks, not by both."""
+    return all(_CONDITION.fullmatch(part.strip()) for part in text.split("?" if "?" in text else ","))
 
 
 MAGIC = b"FLURM-2\n"

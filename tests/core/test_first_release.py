@@ -52,6 +52,8 @@ def test_an_update_may_have_other_dependencies():
         ("KillJob", {"target": "+1"}),
         ("UpdateJob", {"target": "1_0-3", "spec_changes": {"name": "new"}}),
         ("UpdateJob", {"target": "1", "spec_changes": {"name": "new", "dependency": "afterwards:1"}}),
+        ("UpdateJob", {"target": "1", "spec_changes": {"name": "new", "dependency": "afterok:7+1"}}),
+        ("UpdateJob", {"target": "1", "spec_changes": {"name": "new", "dependency": "afterok:7?after:8,singleton"}}),
         ("SubmitJob", {"spec": {"name": "a", "dependency": "afterwards:1"}}),
         ("SubmitJob", {"spec": {"name": "a", "dependency": "1,2"}}),
         ("SubmitJob", {"spec": {"name": "a"}, "array": "5-1"}),

@@ -41,7 +41,7 @@ def unpack(place: Path) -> Path:
     return place
 
 
-def running(code: Path) -> tuple[str, ...]:
+def running(code: Path | str) -> tuple[str, ...]:
     """What is put before a command to have it run these packages, whatever is installed."""
     return ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={code}")
 

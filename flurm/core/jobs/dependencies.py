@@ -201,7 +201,7 @@ class Look:
         all_tasks = chain(each_record_of(cluster, job_id), cancelled_of(cluster, job_id))
         for other in all_tasks if dependency.whole_array else self.targets(dependency):
             found.add(_one(cluster, other, dependency, self._now_s))
-            if UNFULFILLED in found:
+            if UNFULFILLED in found and not is_of_ends:
                 break
         return found
 

@@ -123,7 +123,8 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     )
     if _is_released_in_vain(cluster, job, command):
         return Outcome(cluster, Rejected(Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE))
-    if command.priority not in (None, 0, UNLIMITED) and not is_operator(cluster, command.user_id):
+    is_set = command.priority not in (None, 0, UNLIMITED)
+    if is_set and not is_operator(cluster, command.user_id) and cluster.machine_version >= 2:
         return Outcome(cluster, Rejected(Refusal.PRIORITY_MAY_CHANGE))
     return Outcome(cluster)
 
