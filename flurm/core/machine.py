@@ -16,7 +16,8 @@ To change what `apply` does:
    begins with a later one, and older clusters are refused.
 
 Controllers of the first release never run beside later ones (docs/upgrading.md), but their logs are read, which are of
-version 1: a rule may change without a new version only where it still does what was acknowledged.
+version 1: a rule may change without a new version only where it still does what was acknowledged, and refuses what was
+refused. `tests/upgrade/test_replay.py` tries that; texts that were refused then are in `flurm.core.first_release`.
 
 What does not touch `apply` (the scheduler, the wire, everything in actors) needs no version: there the leader decides.
 """
@@ -166,7 +167,12 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   share of its memory (`flurm.core.nodes.registration`); an invalid one is not resumed, unless it is powered down or
   FUTURE, and is valid once it is made FUTURE (`flurm.core.nodes.updates`);
 - a failing node keeps its reason when a job's script fails (`flurm.core.jobs.lifecycle`);
-- a job ages within the limits of all its associations (`flurm.core.policy.priority`).
+- a job ages within the limits of all its associations (`flurm.core.policy.priority`);
+- a user who sets a priority is told that it may not last (`flurm.core.jobs.updates`); a change that is made in spite of
+  such an answer is made for single tasks too (`flurm.core.jobs.on_target`);
+- `state=idle` is refused for a node that is taken out and runs jobs (`flurm.core.nodes.updates`);
+- a reservation replaces nodes that have left its partition, and the one node of its cores
+  (`flurm.core.reservations.upkeep`).
 """
 
 
