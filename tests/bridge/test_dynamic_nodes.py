@@ -207,14 +207,15 @@ def test_a_dynamic_node_follows_its_daemon_to_another_address(is_silent, started
     assert apply(state, said_from(state, "10.0.0.6", started_s)).cluster.nodes["d1"].address == address
 
 
-@pytest.mark.parametrize(
-    ("overrides", "flags", "is_drained"), [(True, 0, False), (False, 0, True), (True, OF_FLURM, True)]
-)
-def test_with_config_overrides_slurmd_may_have_less_memory_and_disk_than_its_node(overrides, flags, is_drained):
+@pytest.mark.parametrize("flags", [0, OF_FLURM])
+@pytest.mark.parametrize("less", [{"cpus": 1}, {"real_memory": 1}, {"tmp_disk": 1}])
+@pytest.mark.parametrize(("overrides", "is_drained"), [(True, False), (False, True)])
+def test_with_config_overrides_a_daemon_may_have_less_than_its_node(overrides, is_drained, less, flags):
     before = cluster()
     node = before.nodes["n1"].with_(tmp_disk_mib=100)
     before = before.with_(nodes=before.nodes.set("n1", node))
-    record = wire.NodeRegistration(node_name="n1", cpus=node.cpus, real_memory=1, flags=flags)
+    has = {"cpus": node.cpus, "real_memory": node.real_memory_mib, "tmp_disk": node.tmp_disk_mib} | less
+    record = wire.NodeRegistration(node_name="n1", flags=flags, **has)
     config = replace(CONFIG, config_overrides=overrides)
     command = mapped("MESSAGE_NODE_REGISTRATION_STATUS", record, state=before, config=config).command
     assert bool(apply(before, command).cluster.nodes["n1"].flags & NodeFlag.INVALID_REG) is is_drained

@@ -239,10 +239,12 @@ def _partitions_of(record: wire.NodeRegistration) -> tuple[str, ...]:
 
 
 def _overridden(facts: NodeFacts, node: Node | None, context: Context) -> NodeFacts:
-    """With config_overrides slurmd tells the CPUs that are configured, but the memory and disk that there are."""
-    if node is None or facts.is_flurm or not context.config.config_overrides:
+    """With config_overrides a node has what is configured. slurmd tells the memory and disk that there are all the
+    same, and any daemon the CPUs too until it has read the setting."""
+    if node is None or not context.config.config_overrides:
         return facts
     return facts.with_(
+        cpus=max(facts.cpus, node.cpus),
         real_memory_mib=max(facts.real_memory_mib, node.real_memory_mib),
         tmp_disk_mib=max(facts.tmp_disk_mib, node.tmp_disk_mib),
     )
