@@ -73,7 +73,7 @@ def update(words: list[str], controller: Callable[[], Controller], as_uid: int |
         try:
             controller().ask(MessageType.REQUEST_UPDATE_RESERVATION, change.record)
         except Refused as error:
-            raise CommandError(f"Error updating the reservation: {error}\nslurm_update error: {error}") from error
+            raise _told(error, f"Error updating the reservation: {error}\nslurm_update error") from error
         print("Reservation updated.")
         return 0
     return simple(controller(), _UPDATES[type(change.record)], change.record, "slurm_update error")
@@ -102,18 +102,20 @@ def delete(words: list[str], controller: Callable[[], Controller]) -> int:
 
 
 def simple(controller: Controller, msg_type: MessageType, record: Record | None, failure: str) -> int:
-    """Ask for something whose answer is only yes or no. Raises CommandError, which begins with `failure`."""
-    try:
-        controller.ask(msg_type, record)
-    except Refused as error:
-        raise CommandError(f"{failure}: {error}") from error
+    """Ask for something whose answer is only yes or no. Raises CommandError, as `asked`."""
+    asked(controller, msg_type, record, failure)
     return 0
 
 
 def asked(controller: Controller, msg_type: MessageType, record: Record | None, failure: str) -> object:
-    """The answer; as `simple`, but with the controller's own words of a refusal."""
+    """The answer. Raises CommandError, which names the `failure`."""
     try:
         return controller.ask(msg_type, record)
     except Refused as error:
-        said = f"scontrol: error: {error.message}\n" if error.message else ""
-        raise CommandError(f"{said}{failure}: {error}") from error
+        raise _told(error, failure) from error
+
+
+def _told(error: Refused, failure: str) -> CommandError:
+    """The controller's own words, where it has any, come first."""
+    said = f"scontrol: error: {error.message}\n" if error.message else ""
+    return CommandError(f"{said}{failure}: {error}")
