@@ -389,3 +389,19 @@ def test_a_failing_node_that_is_undrained_takes_jobs_again():
     world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n1", state="undrain"))
     job = world.submit()
     assert world.schedule() == [job]
+
+
+@pytest.mark.parametrize("how", ["drain", "fail", "reboot"])
+def test_a_node_that_is_taken_out_is_not_declared_idle_while_a_job_runs_there(how):
+    world = World(nodes=1)
+    running = world.start()
+    if how == "reboot":
+        world.do(c.RebootNodes(now_s=world.now_s, user_id=ROOT, names="n1"))
+    else:
+        update(world, "n1", how, "bad fan")
+    before = world.node("n1")
+    assert update(world, "n1", "idle") == Rejected(Refusal.INVALID_NODE_STATE, "n1 runs jobs: use State=RESUME")
+    assert world.node("n1") == before
+    world.end(running)
+    assert update(world, "n1", "idle") == Done()
+    assert world.node("n1").is_schedulable

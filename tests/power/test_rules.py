@@ -402,13 +402,20 @@ def test_the_next_instance_of_a_node_may_have_any_of_its_features(how):
     site.place("c1", features="blue")
 
 
-@pytest.mark.parametrize("order", ["power_down", "power_down_asap"])
-@pytest.mark.parametrize("word", ["resume", "idle"])
-def test_resuming_a_node_does_not_take_back_the_order_to_power_down(order, word):
+@pytest.mark.parametrize(
+    ("order", "word", "shown"),
+    [
+        ("power_down", "resume", "mix!"),
+        ("power_down", "idle", "mix!"),
+        ("power_down_asap", "resume", "mix!"),
+        ("power_down_asap", "idle", "drng!"),
+    ],
+)
+def test_resuming_a_node_does_not_take_back_the_order_to_power_down(order, word, shown):
     site = Cloud(KEPT)
     job = site.place("n1")
     site.order("n1", order), site.order("n1", word)
-    assert site.shown("n1") == "mix!"
+    assert site.shown("n1") == shown
     site.end(job)
     assert site.after() == ["/down n1"]
 

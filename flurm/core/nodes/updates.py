@@ -18,7 +18,7 @@ from flurm.core.nodes.registration import clear, set_down
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand, known_nodes
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import NodeFlag, NodeState, Refusal
+from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import TAKEN_OUT, Node
 from flurm.core.records.record import as_fields
 from flurm.core.records.tables import put_node
@@ -66,8 +66,7 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
             if isinstance(changed, Refusal):
                 if cluster.machine_version < 2:
                     return rejected(cluster, changed)
-                is_lacking = node.flags & NodeFlag.INVALID_REG and command.state in _BACK_IN_SERVICE
-                reply = Rejected(changed, f"{name} has to register with all that is configured" if is_lacking else None)
+                reply = Rejected(changed, _why_not(node, command.state))
                 continue
             cluster, more = changed
             effects.extend(more)
@@ -79,6 +78,13 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
     if command.state is not None:
         cluster = note(cluster, TriggerKind.RECONFIG)
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), reply, (*effects, ScheduleSoon()))
+
+
+def _why_not(node: Node, state: str) -> str | None:
+    """What a refusal of this state leaves unsaid."""
+    if node.flags & NodeFlag.INVALID_REG and state in _BACK_IN_SERVICE:
+        return f"{node.name} has to register with all that is configured"
+    return f"{node.name} runs jobs: use State=RESUME" if state == "idle" else None
 
 
 def _is_in_service(node: Node) -> bool:
@@ -130,6 +136,9 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
             if node.state is NodeState.IDLE and not node.flags & _RESUMABLE and not is_to_reboot:
                 is_asked_for = command.state == "idle" and cluster.machine_version >= 2
                 return (cluster, ()) if is_asked_for else Refusal.INVALID_NODE_STATE
+            is_at_work = any(cluster.jobs[job_id].state is JobState.RUNNING for job_id in node.jobs)
+            if command.state == "idle" and is_at_work and cluster.machine_version >= 2:
+                return Refusal.INVALID_NODE_STATE
             node = reboots.dropped(node)
             node = _resumed(node if command.state == "idle" else power.resumed(node))
             if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
