@@ -2,12 +2,13 @@
 
 import pytest
 
-from flurm.core.commands import Reserve, UpdateNode
+from flurm.core.commands import Reserve, UpdateNode, UpdatePartition
 from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
 from flurm.core.records.reservations import Wish
 from protocol.message_types import MessageType
 from tests.bridge.sent import description
+from tests.resources.gpu_site import GpuSite
 from tests.scheduling.site import Site
 
 
@@ -106,3 +107,45 @@ def test_larger_nodes_give_the_cores_that_smaller_ones_lack(wish, cores):
     site.reserve(**wish)
     made = site.cluster.reservations.get("r")
     assert (made and [each.bit_count() for each in made.cores.values()]) == cores
+
+
+def loses_n1(site, how):
+    if how == "partition":
+        site.do(UpdatePartition(0, "debug", changes={"nodes": "-n1"}, now_s=site.now_s))
+    else:
+        site.do(UpdateNode(0, "n1", how, reason="fan", now_s=site.now_s))
+    site.wait()
+    return site.cluster.reservations["r"]
+
+
+@pytest.mark.parametrize("how", ["drain", "down", "partition"])
+@pytest.mark.parametrize("wish", [{"node_count": 1}, {"core_counts": (1,)}, {"core_counts": (2,), "node_count": 1}])
+def test_its_jobs_get_another_node_for_one_that_is_of_no_use_to_them(how, wish):
+    site = Site()
+    site.reserve(**wish)
+    before, after = site.cluster.reservations["r"], loses_n1(site, how)
+    assert (after.nodes, [*after.cores.values()]) == (("n2",), [*before.cores.values()])
+    assert site.job(site.run(reservation="r")).node_names == ("n2",)
+
+
+@pytest.mark.parametrize("how", ["drain", "partition"])
+@pytest.mark.parametrize("cores", [(), (1,)])
+@pytest.mark.parametrize(
+    ("wish", "is_full"),
+    [({"nodes": "n1"}, False), ({"node_count": 1, "flags": "STATIC"}, False), ({"node_count": 1}, True)],
+)
+def test_it_keeps_a_node_that_is_meant_or_for_which_there_is_no_other(how, cores, wish, is_full):
+    site = Site()
+    site.reserve(core_counts=cores, **wish)
+    if is_full:
+        site.reserve("other", nodes="n2")
+    assert site.cluster.reservations["r"] == loses_n1(site, how)
+
+
+def test_it_gets_cards_of_another_node_for_those_of_one_that_is_down():
+    site = GpuSite()
+    site.reserve(plain={"gres": "gres/gpu=3"}, core_counts=(3,))
+    site.do(UpdateNode(0, "g1", "down", reason="fan", now_s=site.now_s))
+    site.wait()
+    outside = site.gres("gpu:2", on="g2")
+    assert site.states(outside, site.gres("gpu:3", on="g2", reservation="r")) == "PENDING RUNNING"

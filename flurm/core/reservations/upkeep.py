@@ -52,15 +52,19 @@ def _with_nodes_of_today(cluster: Cluster, known: Reservation, now_s: int) -> Re
         if known.partition and partition is None:
             return known
         return known.with_(nodes=tuple(cluster.names_in(partition.node_mask)) if partition else cluster.node_order)
-    if known.has("SPEC_NODES", "STATIC", "MAINT") or known.cores:
+    if known.has("SPEC_NODES", "STATIC", "MAINT") or len(known.cores) > 1:
         return known
     has = nodes_of(cluster, known)
     kept = shunned = 0
     for node in cluster.nodes_in(has):
-        if node.is_out or (known.has("REPLACE") and known.has_begun and node.jobs):
+        has_left = partition is not None and not partition.node_mask >> node.index & 1
+        if node.is_out or has_left or (known.has("REPLACE") and known.has_begun and node.jobs and not known.cores):
             shunned |= 1 << node.index
         else:
             kept |= 1 << node.index
+    if known.cores:
+        found = None if kept else chosen(cluster, known.at(now_s).with_(node_count=1), now_s, shunned=shunned)
+        return known if found is None else known.with_(nodes=found.nodes, cores=found.cores, grants=found.grants)
     if kept.bit_count() >= known.node_count:
         return known
     if known.has("REPLACE"):
