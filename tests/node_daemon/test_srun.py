@@ -215,4 +215,4 @@ def test_a_step_with_more_open_files_than_select_knows_is_labelled_and_cancelled
     slurm.await_idle()
     line = f"touch wide0; ({step}) & {begun}; {cancel}; wait; grep -c CANCELLED wide0; rm wide*"
     done = slurm.client(line, user="alice", timeout_s=100)
-    assert done.stdout == "137\n1\n" and "tasks 0-511: Killed" in done.stderr
+    assert done.stdout == "137\n1\n" and "tasks 0-511: Killed" in done.stderr, done.stderr
