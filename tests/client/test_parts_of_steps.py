@@ -206,3 +206,11 @@ def test_tasks_are_not_told_two_numbers_of_cpus_in_a_job_of_a_newer_sbatch():
     here = {"SLURM_JOB_ID": "7", "SLURM_CPUS_PER_TASK": "2", "SLURM_TRES_PER_TASK": "cpu=2,gres/gpu=1"}
     told = describe({"cpus_per_task": "1"}, Script("", "a", []), "srun -c1 a", 0, here).environment
     assert {"SLURM_CPUS_PER_TASK=1", "SLURM_TRES_PER_TASK=cpu=1,gres/gpu=1"} <= {*told}
+
+
+@pytest.mark.parametrize(
+    ("typed", "sent"), [("--gres=", "gres:"), ("", None), ("--gres= --gpus-per-node=1", "gres:gpu:1")]
+)
+def test_a_step_with_an_empty_list_of_resources_does_not_take_its_jobs(typed, sent):
+    options = parts_of(f"{typed} a", PLAIN)[0].options
+    assert step.request_for(described(options, "a", [], VOICE), PLAIN[0], options, VOICE).tres_per_node == sent

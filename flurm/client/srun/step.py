@@ -131,6 +131,8 @@ def request_for(
         asked.exc_nodes, asked.features = job.exc_nodes, job.features
         if (options.get("gres") or "").lower() == "none":  # a step that says nothing has all of its job's
             asked.tres_per_node, asked.tres_per_step, asked.tres_per_task = "none", None, None
+        elif options.get("gres") == "":
+            asked.tres_per_node = asked.tres_per_node or "gres:"  # a list without an item
     if asked.task_dist == TaskDistribution.UNKNOWN:
         _distribute(asked, per_node)
     return asked
