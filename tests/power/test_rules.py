@@ -532,3 +532,26 @@ def test_a_cloud_node_that_was_up_in_a_backup_is_asked_what_it_runs():
     site.cluster = restored(site.cluster)
     site.configure(*SAVING)
     assert site.shown("c1") == "unk"
+
+
+@pytest.mark.parametrize("order", ["drain", "fail"])
+@pytest.mark.parametrize("is_sent_for", [False, True])
+def test_a_job_does_not_wait_for_a_node_that_is_taken_out_before_it_has_come(order, is_sent_for):
+    site = Cloud(KEPT)
+    waiting, other, running = site.place("c1"), site.place("c2"), site.place("n1")
+    if is_sent_for:
+        site.after()
+    assert site.order("c1,n1", order, reason="bad image") == Done()
+    assert [site.state(job) for job in (waiting, other, running)] == [JobState.PENDING, *[JobState.RUNNING] * 2]
+    site.after()
+    assert (site.node("c1").jobs, site.node("c1").is_out, site.node("c1").reason) == ((), True, "bad image")
+
+
+@pytest.mark.parametrize("word", ["resume", "idle"])
+def test_no_job_gets_a_node_that_is_resumed_before_its_instance_that_was_given_up_is_ended(word):
+    site = Cloud(KEPT)
+    site.order("c1", "power_up"), site.after()
+    job = site.submit(required_nodes="c1")
+    site.order("c1", "power_down_force"), site.order("c1", word)
+    assert (site.schedule(), site.after(), site.after(30), site.shown("c1")) == ([], ["/down c1"], [], "idle~")
+    assert site.schedule() == [job]

@@ -18,7 +18,7 @@ from flurm.core.nodes.registration import clear, set_down
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand, known_nodes
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
+from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal, Sleep
 from flurm.core.records.nodes import TAKEN_OUT, Node
 from flurm.core.records.record import as_fields
 from flurm.core.records.tables import put_node
@@ -139,8 +139,11 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
             is_at_work = any(cluster.jobs[job_id].state is JobState.RUNNING for job_id in node.jobs)
             if command.state == "idle" and is_at_work and cluster.machine_version >= 2:
                 return Refusal.INVALID_NODE_STATE
+            is_to_be_ended = node.sleep is Sleep.ASLEEP and node.flags & NodeFlag.POWER_DOWN and not is_at_work
             node = reboots.dropped(node)
             node = _resumed(node if command.state == "idle" else power.resumed(node))
+            if is_to_be_ended and cluster.machine_version >= 2:  # a job would keep SuspendProgram from its instance
+                node = power.ordered(node, "power_down_asap")
             if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
                 node = node.with_(state=NodeState.UNKNOWN)
         case "future":
@@ -161,7 +164,10 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
     takes_reason = command.reason is not None and (command.state == "undrain" or cluster.machine_version < 2)
     if command.state in _BACK_IN_SERVICE and not (takes_reason or stays_down):
         node = node.with_(reason=None, reason_s=0, reason_uid=0xFFFFFFFE)
-    return put_reshaped(cluster, node, command.now_s), (PingNodes((node.name,)),)
+    is_given_up = node.sleep and command.state in ("drain", "fail") and cluster.machine_version >= 2
+    cluster = put_reshaped(cluster, node, command.now_s)
+    cluster, lost = clear(cluster, node.name, node.jobs if is_given_up else (), command.now_s)
+    return cluster, (*lost, PingNodes((node.name,)))
 
 
 def _resumed(node: Node) -> Node:
