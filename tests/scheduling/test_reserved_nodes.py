@@ -149,3 +149,49 @@ def test_it_gets_cards_of_another_node_for_those_of_one_that_is_down():
     site.wait()
     outside = site.gres("gpu:2", on="g2")
     assert site.states(outside, site.gres("gpu:3", on="g2", reservation="r")) == "PENDING RUNNING"
+
+
+def changed(site, **wish):
+    assert site.do(Reserve(now_s=site.now_s, user_id=0, name="r", wish=Wish(**wish), is_new=False)) == Done()
+    return site.cluster.reservations["r"].nodes
+
+
+@pytest.mark.parametrize("wish", [{"nodes": "n1"}, {"node_count": 1, "flags": "STATIC"}])
+def test_a_new_count_leaves_it_a_node_that_is_meant_and_outside_its_partition(wish):
+    site = Site(nodes=4)
+    site.reserve(plain={"partition": "debug"}, **wish)
+    loses_n1(site, "partition")
+    assert changed(site, node_count=1) == ("n1",)
+    assert changed(site, node_count=2) == ("n1", "n2")
+    assert site.cluster.reservations["r"].partition == "debug"
+    assert changed(site, node_count=1) == ("n2",)
+
+
+@pytest.mark.parametrize(("flags", "kept"), [("", "n2"), ("MAINT", "n1")])
+def test_with_fewer_nodes_it_keeps_those_that_work_unless_it_is_for_maintenance(flags, kept):
+    site = Site(nodes=4)
+    site.reserve(nodes="n[1-2]", flags=flags)
+    loses_n1(site, "drain")
+    assert changed(site, node_count=1) == (kept,)
+
+
+def test_with_fewer_nodes_it_keeps_those_on_which_its_jobs_run():
+    site = Site(nodes=4)
+    site.reserve(node_count=3)
+    site.run(reservation="r", required_nodes="n2")
+    assert changed(site, node_count=1) == ("n2",)
+
+
+def test_other_features_give_it_other_nodes():
+    site = Site("NodeName=x RealMemory=1000 Feature=big")
+    site.reserve(node_count=1)
+    assert changed(site, plain={"features": "big"}) == ("x",)
+
+
+def test_a_job_on_a_node_that_it_has_is_in_the_way_of_no_change_but_an_earlier_start():
+    site = Site()
+    site.run(minutes=50, required_nodes="n1")
+    site.reserve(nodes="n1", in_s=1800, flags="IGN_JOBS")
+    assert changed(site, without_flags=("IGN_JOBS",), duration_s=600) == ("n1",)
+    earlier = Reserve(now_s=site.now_s, user_id=0, name="r", wish=Wish(start_s=site.now_s + 900), is_new=False)
+    assert site.do(earlier).code is Refusal.NODES_BUSY

@@ -208,7 +208,7 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     is_elsewhere = (new.features, new.partition) != (was.features, was.partition) and not new.has("SPEC_NODES")
     is_elsewhere |= bool(new.gres and (gres_of(new) != gres_of(was) or wish.nodes))
     if wish.node_count or wish.core_counts or wish.nodes == "" or is_elsewhere or (new.core_counts and wish.nodes):
-        return _with_chosen_nodes(cluster, new, now_s)
+        return _with_chosen_nodes(cluster, new, was, now_s)
     if not new.nodes and not (new.licenses and new.has("ANY_NODES")):
         raise _Refused(Refusal.INVALID_NODE_NAME)
     if refusal := choosing.clash(cluster, new, now_s, nodes_of(cluster, was) if new.start_s >= was.start_s else 0):
@@ -257,7 +257,9 @@ def _with_named_nodes(cluster: Cluster, new: Reservation, text: str) -> Reservat
     return new.with_(flags=tuple(sorted({*flags, "SPEC_NODES"})), nodes=names, node_count=len(names))
 
 
-def _with_chosen_nodes(cluster: Cluster, new: Reservation, now_s: int) -> Reservation:
+def _with_chosen_nodes(cluster: Cluster, new: Reservation, was: Reservation, now_s: int) -> Reservation:
+    is_alike = (new.features, new.partition) == (was.features, was.partition)
+    is_resized = is_alike and new.nodes and new.node_count and not (new.core_counts or new.gres)
     _check_features(cluster, new)
     if new.node_count > len(cluster.nodes):
         raise _Refused(Refusal.INVALID_NODE_COUNT)
@@ -265,7 +267,8 @@ def _with_chosen_nodes(cluster: Cluster, new: Reservation, now_s: int) -> Reserv
     if new.partition is None and default is not None and not nodes_of(cluster, new) & ~default.node_mask:
         new = new.with_(partition=default.name)
     new = new.with_(flags=tuple(flag for flag in new.flags if flag != "ALL_NODES"))
-    found = choosing.chosen(cluster, new, now_s, nodes_of(cluster, new))
+    found = choosing.resized(cluster, new, now_s) if is_resized else None
+    found = found or choosing.chosen(cluster, new, now_s, nodes_of(cluster, new))
     if found is None:
         raise _Refused(Refusal.NODES_BUSY)
     return found

@@ -15,7 +15,10 @@ from flurm.core.records.jobs import NodeShare
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.reservations import Reservation
-from flurm.core.reservations.access import cores_of, grants_of, gres_of, nodes_of
+from flurm.core.reservations.access import cores_of, grants_of, gres_of, jobs_in, nodes_of
+
+KEEP_THEIR_NODES = ("SPEC_NODES", "STATIC", "MAINT")
+"""The flags under which a node is not replaced."""
 
 
 def rivals(cluster: Cluster, wanted: Reservation, now_s: int) -> list[Reservation]:
@@ -64,6 +67,22 @@ def chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int = 0, shu
     return apart or _chosen(cluster, wanted, now_s, kept, shunned)
 
 
+def resized(cluster: Cluster, wanted: Reservation, now_s: int) -> Reservation | None:
+    """One of whole nodes with another count of them. Those that are out of service go first, and those with its jobs
+    last. Where its nodes are meant, they may stay though they are not in its partition."""
+    layout, jobs = Layout(cluster), {job.id for job in jobs_in(cluster, wanted.name)}
+    partition = cluster.partitions.get(wanted.partition or "") or _everywhere(cluster)
+    unfit = ~eligible_for(layout, Demand(features=wanted.features), partition)
+    own = sorted(
+        cluster.nodes_in(nodes_of(cluster, wanted)),
+        key=lambda node: (node.is_out and not wanted.has("MAINT"), jobs.isdisjoint(node.jobs), unfit >> node.index & 1),
+    )
+    kept = mask_of(node.index for node in own[: wanted.node_count])
+    among = eligible_for(layout, Demand(), partition) | (kept if wanted.has(*KEEP_THEIR_NODES) else 0)
+    found = chosen(cluster, wanted.with_(partition=None), now_s, kept, _everywhere(cluster).node_mask & ~among)
+    return found and found.with_(partition=wanted.partition)
+
+
 def with_its_devices(cluster: Cluster, known: Reservation, now_s: int) -> Reservation:
     """One that was imported, with devices on the nodes that it has, once these have told theirs. Those that no job of
     others is on come first."""
@@ -75,6 +94,10 @@ def with_its_devices(cluster: Cluster, known: Reservation, now_s: int) -> Reserv
         if found := _with_devices(cluster, wanted, free, nodes_of(cluster, known)):
             return known.with_(grants=found.grants)
     return known
+
+
+def _everywhere(cluster: Cluster) -> Partition:
+    return Partition("", node_mask=as_mask((1 << len(cluster.node_order)) - 1))
 
 
 def _shared(cluster: Cluster, wanted: Reservation, now_s: int) -> int:
@@ -90,9 +113,7 @@ def _shared(cluster: Cluster, wanted: Reservation, now_s: int) -> int:
 def _chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int, shunned: int) -> Reservation | None:
     layout = Layout(cluster)
     reserved, busy = _reserved(cluster, wanted, now_s), _busy(cluster, wanted, now_s)
-    among = cluster.partitions.get(wanted.partition or "") or Partition(
-        "", node_mask=as_mask((1 << len(layout.nodes)) - 1)
-    )
+    among = cluster.partitions.get(wanted.partition or "") or _everywhere(cluster)
     candidates = eligible_for(layout, Demand(features=wanted.features), among) & ~shunned
     if (wanted.core_counts or wanted.gres) and wanted.has("SPEC_NODES"):
         candidates = kept = nodes_of(cluster, wanted)

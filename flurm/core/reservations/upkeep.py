@@ -11,7 +11,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import DAY_S, Reservation
 from flurm.core.records.tables import put
 from flurm.core.reservations.access import jobs_in, names_in, nodes_of
-from flurm.core.reservations.choosing import chosen, with_its_devices
+from flurm.core.reservations.choosing import KEEP_THEIR_NODES, chosen, with_its_devices
 
 
 def tend(cluster: Cluster, command: TendReservations) -> Outcome:
@@ -52,7 +52,7 @@ def _with_nodes_of_today(cluster: Cluster, known: Reservation, now_s: int) -> Re
         if known.partition and partition is None:
             return known
         return known.with_(nodes=tuple(cluster.names_in(partition.node_mask)) if partition else cluster.node_order)
-    if known.has("SPEC_NODES", "STATIC", "MAINT") or len(known.cores) > 1:
+    if known.has(*KEEP_THEIR_NODES) or len(known.cores) > 1:
         return known
     has = nodes_of(cluster, known)
     kept = shunned = 0
