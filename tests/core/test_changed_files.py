@@ -148,3 +148,15 @@ def test_a_core_that_two_jobs_have_come_to_be_on_is_free_when_both_are_gone(shar
     assert site.cluster.nodes["x"].used_cores == 1
     site.cancel(jobs[1 - first])
     assert (site.cluster.nodes["x"].used_cores, site.cluster.nodes["x"].used) == (0, NOTHING)
+
+
+@pytest.mark.parametrize(
+    ("lines", "at_start", "stays"), [((), True, True), (("KillWait=5",), True, False), ((), False, False)]
+)
+def test_what_scontrol_has_changed_outlasts_only_a_start_with_the_same_files(lines, at_start, stays):
+    site = Site()
+    site.do(c.UpdateNode(0, "n1", changes={"weight": 9, "features": ("x",)}, now_s=site.now_s))
+    site.do(c.UpdatePartition(0, "debug", changes={"max_nodes": 1}, now_s=site.now_s))
+    reconfigure(site, *lines, at_start=at_start)
+    node, partition = site.cluster.nodes["n1"], site.cluster.partitions["debug"]
+    assert [node.weight == 9, node.features == ("x",), partition.max_nodes == 1] == [stays] * 3

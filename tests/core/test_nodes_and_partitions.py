@@ -405,3 +405,9 @@ def test_a_node_that_is_taken_out_is_not_declared_idle_while_a_job_runs_there(ho
     world.end(running)
     assert update(world, "n1", "idle") == Done()
     assert world.node("n1").is_schedulable
+
+
+def test_a_node_that_cannot_have_a_state_gets_the_other_fields_of_the_order():
+    world = World()
+    order = c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n1", state="resume", changes={"weight": 7})
+    assert (world.do(order), world.node("n1").weight) == (Rejected(Refusal.INVALID_NODE_STATE), 7)

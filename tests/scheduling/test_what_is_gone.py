@@ -327,3 +327,19 @@ def test_a_running_job_has_its_memory_once_that_is_counted(memory):
     assert site.states(second) == "PENDING"
     site.wait(1200)
     assert site.states(second) == "COMPLETED" and site.cluster.nodes["n1"].used.memory_mib == 0
+
+
+def test_a_job_keeps_the_cards_that_its_node_is_no_longer_said_to_have():
+    site = GpuSite()
+    first = site.gres("gpu:3", 1, 5)
+    assert site.do(c.UpdateNode(0, "g1", changes={"gres": "gpu:a:1"}, now_s=site.now_s)) == Done()
+    second = site.gres("gpu:1")
+    assert (site.states(first, second), site.cards(first)) == ("RUNNING PENDING", [0, 1, 2])
+    site.wait(330)
+    assert site.cards(second) == [0]
+
+
+def test_a_count_of_features_does_not_narrow_a_range_of_nodes():
+    site = Site("NodeName=x RealMemory=1000 Feature=big")
+    job = site.run(features="big*1", min_nodes=1, max_nodes=3, num_tasks=None)
+    assert site.job(job).node_names == ("n1", "n2", "x")
