@@ -170,7 +170,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job ages within the limits of all its associations (`flurm.core.policy.priority`);
 - a user who sets a priority is told that it may not last (`flurm.core.jobs.updates`); a change that is made in spite of
   such an answer is made for single tasks too (`flurm.core.jobs.on_target`);
-- `state=idle` is refused for a node that is taken out and runs jobs (`flurm.core.nodes.updates`);
+- `state=idle` is refused for a node that is taken out and runs jobs; one that is taken out before it has come loses
+  its jobs, and one that is resumed before its instance is ended gets none until then (`flurm.core.nodes.updates`);
 - a reservation replaces nodes that have left its partition, and the one node of its cores
   (`flurm.core.reservations.upkeep`).
 """
