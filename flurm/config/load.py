@@ -77,6 +77,7 @@ class _Loader:
         base |= given
         if texts := slurm_table.read(self.file, self.warnings):
             base["slurm"] = dict(base.get("slurm", {})) | texts
+            base |= slurm_table.own_settings(texts)
         base |= self._patience(base, given) | self._directories(base)
         base["slurmd"] = self._slurmd(base)
         base["controllers"] = self._controllers(base, site)

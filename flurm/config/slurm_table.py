@@ -4,14 +4,19 @@ from collections.abc import Mapping
 
 import flurm.config.settings as settings
 from flurm.config.errors import nearest
-from flurm.config.reading import CLUSTER, settings_of
+from flurm.config.reading import CLUSTER, settings_of, site_settings
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key
 from flurm.config.slurmconf.parameters import KEYS, PARAMETERS
 from flurm.config.toml_lines import Path as KeyPath
 from flurm.config.toml_source import Source, short
 
-__all__ = ["check_words", "read"]
+__all__ = ["check_words", "own_settings", "read"]
+
+_ALSO_HERE = ("PropagatePrioProcess", "PropagateResourceLimits", "PropagateResourceLimitsExcept", "VSizeFactor")
+"""These have keys under [flurm], which win; the first release had none, and took them here."""
+_PASSED_OVER = ("ControlMachine", "ControlAddr", "BackupController", "BackupAddr")
+"""The first release took these here, and made nothing of them."""
 
 
 def read(file: Source, warnings: list[str]) -> dict[str, str]:
@@ -25,10 +30,19 @@ def read(file: Source, warnings: list[str]) -> dict[str, str]:
         if key is None:
             hint = nearest(name, [each.name for each in SLURM_CONF.keys])
             raise file.error("unknown key", ("slurm", name), short(value), hint)
-        if own := _own_names(key):
-            raise file.error(f"expected as {own} under [flurm]", ("slurm", name), short(value))
-        found[key.name] = _checked(key, value, file, ("slurm", name), warnings)
+        at, own = ("slurm", name), _own_names(key)
+        if key.name in _PASSED_OVER or (key.name in _ALSO_HERE and own in file.table):
+            warnings.append(str(file.error(f"counts for nothing: {own} under [flurm] does", at, short(value))))
+        elif own and key.name not in _ALSO_HERE:
+            raise file.error(f"expected as {own} under [flurm]", at, short(value))
+        else:
+            found[key.name] = _checked(key, value, file, at, warnings)
     return found
+
+
+def own_settings(texts: Mapping[str, str]) -> dict[str, object]:
+    """Setting -> value for those of what `read` gives that have a key under [flurm] too."""
+    return site_settings(texts, CLUSTER)
 
 
 def check_words(given: Mapping[str, object], file: Source, warnings: list[str]) -> None:

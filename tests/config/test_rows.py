@@ -6,6 +6,7 @@ import pytest
 
 from flurm.config import Config, ConfigError, Machine, NodeConfig, PartitionConfig, SlurmdConfig, load, settings, show
 from flurm.config.reading import site_settings, value_of
+from flurm.config.render import render_slurm_conf
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurmconf import SLURM_CONF, State
 from flurm.config.slurmconf.keys import RELEASES
@@ -118,3 +119,35 @@ def test_a_text_changed_while_it_runs_changes_what_is_shown_and_the_setting():
 def test_a_number_of_32_bits_without_a_limit_is_shown_as_the_largest():
     shown = show.values(Config(slurm={"PriorityWeightAge": "unlimited", "UnkillableStepTimeout": "unlimited"}))
     assert (shown["priority_weight_age"], shown["unkillable_timeout"]) == (0xFFFFFFFF, 0xFFFF)
+
+
+def _with_table(tmp_path, text: str, own: str = "") -> Config:
+    (tmp_path / "flurm.toml").write_text(f"[flurm]\n{own}\n[flurm.slurm]\n{text}\n")
+    return load(tmp_path / "flurm.toml", machine=HOST)
+
+
+@pytest.mark.parametrize(
+    ("name", "own", "value"),
+    [
+        ("PropagatePrioProcess", "propagate_prio_process", 2),
+        ("PropagateResourceLimits", "propagate_resource_limits", "CORE"),
+        ("PropagateResourceLimitsExcept", "propagate_resource_limits_except", "MEMLOCK"),
+        ("VSizeFactor", "vsize_factor", 110),
+    ],
+)
+def test_what_the_first_release_took_under_slurms_name_counts_though_it_has_a_key_now(tmp_path, name, own, value):
+    config = _with_table(tmp_path, f"{name} = {value!r}")
+    assert getattr(config, own) == value
+    assert f"\n{name}={value}\n" in render_slurm_conf(config, for_client=False)
+
+
+def test_the_key_of_flurm_toml_wins_over_slurms_name_for_it(tmp_path):
+    config = _with_table(tmp_path, "VSizeFactor = 110", own="vsize_factor = 120")
+    assert (config.vsize_factor, config.slurm) == (120, {})
+
+
+@pytest.mark.parametrize("name", ["ControlMachine", "ControlAddr", "BackupController", "BackupAddr"])
+def test_older_names_of_controllers_are_passed_over_as_by_the_first_release(tmp_path, name):
+    config = _with_table(tmp_path, f"{name} = 'head'")
+    assert (config.controllers, config.slurm) == ((), {})
+    assert any(name in each and "counts for nothing" in each for each in config.warnings)
