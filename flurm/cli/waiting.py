@@ -18,14 +18,16 @@ def what_for(status: dict[str, Any], config: Config) -> str:
             return f"for a certificate, as its own has expired: {_RENEW}"
         case "to be added":
             return f"to be added: have a controller of the cluster run\n{_addition(config)}{_distrust(status)}"
-        case "a majority" if status.get("distrust"):
-            return f"for certificates that go together with those of the others.{_distrust(status)}"
         case "a majority":
             members: dict[str, str] = status.get("members") or config.members()
-            others = ", ".join(sorted(members.keys() - {config.member_name})) or "the others"
+            trusted = members.keys() - status.get("distrust", {}).keys()
+            if 2 * len(trusted) <= len(members):
+                return f"for certificates that go together with those of the others.{_distrust(status)}"
+            others = ", ".join(sorted(trusted - {config.member_name})) or "the others"
             return (
                 f"for a majority of the controllers: start {others}, too, unless their disks are lost "
                 f"(see Split brain in docs/operations.md). {_where_they_run(members, config)}\n{_addition(config)}"
+                f"{_distrust(status)}"
             )
     return ""
 

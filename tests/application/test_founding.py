@@ -9,6 +9,8 @@ from actors.net import founding
 from actors.net.members import Members, Refused
 from flurm import tls
 from flurm.cli import start
+from flurm.cli.waiting import what_for
+from flurm.config import load
 from flurm.raft import membership
 from flurm.raft.effects import RejectReason
 from tests.application.controllers import until
@@ -136,3 +138,10 @@ def test_a_member_with_a_certificate_of_another_authority_is_not_told_to_start_t
             assert "c1" in told and "start c1" not in told and "cluster add" not in told
         finally:
             flurm("stop", path)
+
+
+def test_one_that_is_down_is_to_be_started_though_the_certificate_of_another_is_not_accepted():
+    listed = [{"name": name, "host": f"127.0.0.{at}"} for at, name in enumerate(NAMES, 1)]
+    config = load(None, overrides={"controllers": listed, "controller_name": "c1", "slurmctld_host": "127.0.0.1"})
+    told = what_for({"waits_for": "a majority", "distrust": {"c3": "unknown authority"}}, config)
+    assert "start c2, too" in told and "c3: unknown authority" in told
