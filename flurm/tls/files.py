@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from flurm.tls.making import Authority, Description, Issued
@@ -116,6 +116,19 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 def describe(path: Path) -> Description:
     """What the certificate in a file says. Raises CertificateError."""
     return Description.of(read_certificate(path))
+
+
+def issuers_of(certificate: x509.Certificate, path: Path) -> list[Description]:
+    """Those of the authorities in a file that have issued a certificate. Raises CertificateError."""
+    return [Description.of(each) for each in read_certificates(path) if _issued(certificate, each)]
+
+
+def _issued(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(authority)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
 
 
 def _read(path: Path, remedy: str) -> bytes:

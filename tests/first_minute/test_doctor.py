@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import socket
+import ssl
 import threading
 import time
 from pathlib import Path
@@ -166,7 +167,7 @@ def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, f
     assert flurm("cert", "bootstrap", "--cluster", "test", "--days", "3", "made", "a").status == 0
     Path("state").mkdir()
     Path("made/a").rename("state/tls")
-    assert "cert.pem expires in 3 days -> `flurm cert renew`" in doctor("keys", "warning")
+    assert "cert.pem expires in 3 days -> `flurm cert renew --ca DIR`" in doctor("keys", "warning")
     assert f"no controller answers at 127.0.0.1:{ports[1]}" in doctor("cluster", "failure")
 
 
@@ -191,6 +192,42 @@ def test_certificates_that_a_start_would_refuse(doctor, flurm, count):
     assert "key.pem is open to everybody -> chmod" in doctor("keys", "warning")
     shutil.copy("other/ca.pem", "state/tls")
     assert "was not issued by" in doctor("keys", "failure")
+
+
+@thorough_only
+@pytest.mark.parametrize(("own", "warned"), [("new", False), ("old", True)])
+@pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
+def test_of_two_authorities_the_one_counts_that_issued_the_certificate(doctor, flurm, order, own, warned):
+    add(f'controllers = [{{name = "a", host = "127.0.0.1", port = {load("flurm.toml").slurmctld_port}}}]')
+    for name, days in (("old", "3"), ("new", "99")):
+        assert flurm("cert", "ca", "--cluster", "test", "--days", days, name).status == 0
+        assert flurm("cert", "bootstrap", "--cluster", "test", name, "a").status == 0
+    shutil.copytree(f"{own}/a", "state/tls")
+    Path("state/tls/ca.pem").write_text("".join(Path(name, "ca.pem").read_text() for name in order))
+    assert ("ca.pem expires in" in doctor("keys", "warning")) == warned
+
+
+@thorough_only
+def test_a_key_that_this_user_may_not_read_is_not_said_to_be_the_wrong_one(doctor, flurm, monkeypatch):
+    def denied(*_, **__):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+
+    add(f'controllers = [{{name = "a", host = "127.0.0.1", port = {load("flurm.toml").slurmctld_port}}}]')
+    assert flurm("cert", "bootstrap", "--cluster", "test", "made", "a").status == 0
+    shutil.copytree("made/a", "state/tls")
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", denied)
+    assert "state/tls/key.pem: Permission denied -> run as its owner" in doctor("keys", "failure")
+
+
+def test_a_controller_whose_certificate_is_not_accepted_is_not_to_be_started(flurm, monkeypatch):
+    key_at("key")
+    ports = [load("flurm.toml").slurmctld_port, *free_ports(2)]
+    listed = (f'{{name = "{name}", host = "127.0.0.1", port = {at}}}' for name, at in zip("abc", ports, strict=True))
+    add(f'munge_key = "key"\ncontrollers = [{", ".join(listed)}]')
+    monkeypatch.setattr(place.Place, "status", {"status": "healthy", "distrust": {"c": "unknown authority"}})
+    said = "\n".join(each.text for each in cluster.check(place.Place(Path("flurm.toml"))))
+    assert f"answers at 127.0.0.1:{ports[1]}" in said and f"answers at 127.0.0.1:{ports[2]}" not in said
+    assert "with c a certificate is not accepted: unknown authority" in said
 
 
 def test_a_node_that_lists_the_controllers_as_they_do_is_not_taken_for_one(doctor):

@@ -13,12 +13,10 @@ from typing import Any
 
 import msgspec
 import structlog
-from cryptography import x509
-from cryptography.exceptions import InvalidSignature
 
 from flurm.config import TlsFiles
 from flurm.tls import CertificateError, is_same_cluster, parse_uri
-from flurm.tls.files import read_certificate, read_certificates
+from flurm.tls.files import issuers_of, read_certificate
 from flurm.tls.making import Description
 
 log = structlog.get_logger(__name__)
@@ -66,6 +64,8 @@ class Tls:
         said = self._checked()
         try:
             server, client = (self._context(side) for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT))
+        except PermissionError as error:  # the other two have just been read
+            raise CertificateError(f"cannot read {self.files.key}: {error.strerror}; run as its owner") from error
         except OSError as error:
             files = f"{self.files.ca}, {self.files.certificate}, {self.files.key}"
             raise CertificateError(f"these do not go together or cannot be read: {files}: {error}") from error
@@ -78,7 +78,7 @@ class Tls:
             whose = f"{said.kind or 'something else'} {said.name} of cluster {said.cluster}".replace("  ", " ")
             expected = f"controller {self.member} of cluster {self.cluster}"
             raise CertificateError(f"{self.files.certificate} is the certificate of {whose}, expected {expected}")
-        if not any(_issued(certificate, authority) for authority in read_certificates(Path(self.files.ca))):
+        if not issuers_of(certificate, Path(self.files.ca)):
             raise CertificateError(f"{self.files.certificate} was not issued by {self.files.ca}")
         return said
 
@@ -106,14 +106,6 @@ class Tls:
         if kind != "controller" or not name:
             raise Stranger(f"its certificate is not a controller's: {', '.join(uris)}")
         return name, int(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
-
-
-def _issued(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
-    try:
-        certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature):
-        return False
-    return True
 
 
 def _stamp_of(path: str) -> tuple[int, ...]:

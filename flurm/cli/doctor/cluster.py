@@ -15,6 +15,7 @@ from flurm.client.errors import Refused
 from flurm.client.nodes import load_nodes
 from flurm.config.load import MACHINE_STATE
 from flurm.config.nearby import is_started, starter_of
+from flurm.config.records import bracketed
 from flurm.console.visible import visible
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.errno import Errno
@@ -22,6 +23,7 @@ from protocol.errno import Errno
 OWN_NODE_S = 5.0
 """So long the node that a controller has brought along may take to register after `flurm start`."""
 _FIREWALL = "start it there, or open that port in the firewalls between"
+_CERTIFICATES = "see Certificates in docs/operations.md"
 
 
 def check(place: Place) -> Iterator[Finding]:
@@ -46,7 +48,12 @@ def check(place: Place) -> Iterator[Finding]:
         yield (warning if place.is_served else failure)(
             "this controller runs and serves no clients", f"it waits {awaited}"
         )
-    yield from (_controller(each, place.is_served) for each in place.answers if not (awaited and each.where == own))
+    distrusted = _distrusted(place)
+    for each in place.answers:
+        if each.refusal and each.where in distrusted:
+            yield (warning if place.is_served else failure)(distrusted[each.where], _CERTIFICATES)
+        elif not (awaited and each.where == own):
+            yield _controller(each, place.is_served)
     if place.status is not None and place.status["status"] != "healthy":
         yield warning(f"the controller is {place.status['status']}", "`flurm status` tells why")
     for label, text in troubles(place.status or {}):
@@ -55,6 +62,16 @@ def check(place: Place) -> Iterator[Finding]:
         )
     if place.controller is not None and place.is_served:
         yield _nodes(place.controller, OWN_NODE_S if place.status and place.config.embedded_node else 0)
+
+
+def _distrusted(place: Place) -> dict[str, str]:
+    """What is wrong with each controller that runs and is at odds with this one about a certificate, by its address."""
+    reasons = (place.status or {}).get("distrust", {})
+    return {
+        f"{bracketed(each.host)}:{each.port}": f"with {name} a certificate is not accepted: {reasons[name]}"
+        for name, each in zip(place.config.members(), place.config.all_controllers, strict=False)
+        if name in reasons
+    }
 
 
 def _controller(answer: Answer, others_serve: bool) -> Finding:

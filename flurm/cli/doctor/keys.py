@@ -13,7 +13,7 @@ from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tl
 from flurm.config.auth import provider_of
 from flurm.config.key_set import SUFFIX, KeySet
 from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, SYSTEM_SOCKET, is_key_withheld, read_key
-from flurm.tls.files import CertificateError, describe
+from flurm.tls.files import CertificateError, describe, issuers_of, read_certificate
 
 SOON_DAYS = 30
 _DAY_S = 86400
@@ -95,7 +95,9 @@ def _certificates(config: Config) -> Iterator[Finding]:
         from flurm.preparing import check_certificates  # loads the controller, which few hosts need for this
 
         check_certificates(config)
-        described = {path: describe(Path(path)) for path in (config.raft_ca, config.raft_certificate)}
+        own = Path(config.raft_certificate)
+        issuer = max(issuers_of(read_certificate(own), Path(config.raft_ca)), key=lambda each: each.until_s)
+        described = {config.raft_ca: issuer, config.raft_certificate: describe(own)}
     except (ConfigError, CertificateError) as error:
         wrong, _, advice = str(error).partition("; ")
         yield failure(wrong, advice or "see Several controllers in docs/operations.md")
@@ -104,7 +106,7 @@ def _certificates(config: Config) -> Iterator[Finding]:
         yield warning(f"{config.raft_key} is open to everybody", f"chmod o= {config.raft_key}")
     for path, it in described.items():
         days = (it.until_s - time.time()) / _DAY_S
-        renew = "`flurm cert ca` makes another" if it.kind == "authority" else "`flurm cert renew`"
+        renew = "`flurm cert ca` makes another" if it.kind == "authority" else "`flurm cert renew --ca DIR`"
         if it.from_s > time.time():
             yield failure(f"{path} is not valid yet", "set this host's clock")
         elif days < 0:
