@@ -150,7 +150,9 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
     neither comes to be."""
     began_s, is_told = time.monotonic(), False
     while (passed_s := time.monotonic() - began_s) < READY_TIMEOUT_S:
-        if child.process.poll() is not None:
+        if (ended := child.process.poll()) == 0:
+            raise click.ClickException("the controller was stopped while it started")
+        if ended is not None:
             raise click.ClickException(f"the controller did not start: {child.last_words()}")
         try:
             status: dict[str, Any] = ask(config, "/api/status", timeout_s=2.0)

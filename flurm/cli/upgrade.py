@@ -84,7 +84,7 @@ class _Running:
         try:
             return str(self._ask(f"fleet.run({member!r}, {what!r}, {where!r})", TIMEOUT_S))
         except MemberFailed as error:
-            raise MemberFailed(f"{member}: {error}") from None
+            raise MemberFailed(f"{member}: {str(error).removeprefix(f'{member}: ')}") from None
 
     def transfer(self, to: str) -> str:
         return str(self._ask(f"consensus.transfer_leadership({to!r})", TRANSFER_S))

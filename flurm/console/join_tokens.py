@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import time
+from pathlib import Path
 from typing import Any
 
 from actors import messages as m
@@ -17,6 +18,7 @@ from flurm.console.refused import Refused
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
+from flurm.tls.files import CertificateError, read_certificates
 
 __all__ = ["JoinTokens"]
 
@@ -48,7 +50,7 @@ class JoinTokens:
             cluster=config.cluster_name,
             id=made.id,
             expires_s=made.expires_s,
-            authorities=tokens.authorities_of(door.files.ca),
+            authorities=_authorities(door.files.ca),
             doors=tuple(f"{host}:{config.join_port}" for host, _ in places),
             controllers=tuple(f"{host}:{port}" for host, port in places),
             controller_uid=os.geteuid(),
@@ -92,3 +94,11 @@ class JoinTokens:
             raise Refused(reply.text or reply.code.value)
         if isinstance(reply, m.Unavailable):
             raise Refused(reply.detail or reply.reason.value)
+
+
+def _authorities(path: str) -> tuple[bytes, ...]:
+    try:
+        read_certificates(Path(path))  # says what is wrong with the file, which OpenSSL does not name
+    except CertificateError as error:
+        raise Refused(str(error)) from error
+    return tokens.authorities_of(path)

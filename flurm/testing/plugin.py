@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -53,6 +53,8 @@ def flurm_cluster(
     """
     from flurm.testing.keeper import emptied
 
+    if not isinstance(flurm_cluster_options, Mapping):
+        raise TypeError(f'flurm_cluster_options gives {flurm_cluster_options!r}, expected a dict such as {{"cpus": 2}}')
     with testing.chosen(_flurm_config(flurm_cluster_options)) as cluster:
         yield cluster
         assert emptied(cluster), f"these jobs do not end: {cluster.jobs()}"

@@ -40,3 +40,11 @@ def test_each_test_gets_the_cluster_of_its_own_options_and_none_is_started_twice
     said = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True).stdout
     assert " 4 passed, 2 errors in" in said, said
     assert [said.count(word) for word in ("<4", "<1", "<0", "4>", "1>")] == [1] * 5
+
+
+@thorough_only
+def test_a_fixture_of_options_that_lacks_its_return_is_named(tmp_path):
+    (tmp_path / "conftest.py").write_text(f"{CONFTEST}\n@pytest.fixture\ndef flurm_cluster_options(): pass")
+    (tmp_path / "test_a.py").write_text("def test_usual(flurm_cluster): pass")
+    said = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, text=True).stdout
+    assert "flurm_cluster_options gives None, expected a dict" in said, said

@@ -120,6 +120,18 @@ def test_a_node_takes_orders_from_the_user_that_the_controllers_run_as(controlle
     assert _reader(tmp_path / "flurm.toml", {}, token)().slurm_user == obeyed
 
 
+@thorough_only
+def test_no_token_is_made_while_the_authoritys_file_is_being_copied(controller):
+    path = Path(controller.system.env.join_door.files.ca)
+    whole = path.read_bytes()
+    path.write_bytes(b"")
+    try:
+        with pytest.raises(Refused, match=f"{path} holds no certificate"):
+            JoinTokens(controller.system).create()
+    finally:
+        path.write_bytes(whole)
+
+
 def test_what_does_not_hold_is_refused_with_its_reason(controller):
     made = JoinTokens(controller.system)
     token = made.create()

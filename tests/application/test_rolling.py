@@ -6,6 +6,7 @@ import contextlib
 
 import pytest
 
+from flurm.cli import upgrade
 from flurm.cli.rolling import MemberFailed, Rolling, RollingFailed
 
 
@@ -165,3 +166,10 @@ def test_ctrl_c_says_how_to_go_on_and_a_second_try_heeds_the_step_that_ended_mea
     with contextlib.suppress(KeyboardInterrupt):
         run.upgrade("2.0")
     assert set(cluster.releases.values()) == {"2.0"}
+
+
+@pytest.mark.parametrize("said", ["c3: nobody there", "nobody there"])
+def test_a_member_that_fails_is_named_once(monkeypatch, said):
+    monkeypatch.setattr(upgrade, "evaluate", lambda *_, **__: {"error": said})
+    with pytest.raises(MemberFailed, match=r"^c3: nobody there$"):
+        upgrade._Running(None).run("c3", "check")

@@ -16,6 +16,7 @@ from flurm.client.help import ABOUT
 from flurm.client.main import _without_config
 from protocol import native
 from tests.application.controllers import free_ports
+from tests.thorough import thorough_only
 
 PYTHONS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|flurm\.\w+\.|Errno")
 
@@ -115,6 +116,13 @@ def test_so_is_one_that_ends_the_controller_as_it_starts(flurm, monkeypatch, tmp
     said = f"a fault in FLURM itself (no such thing). Please report it, with {log}"
     assert flurm("start") == (1, "", f"Error: the controller did not start: {said}\n")
     assert "AttributeError: no such thing" in log.read_text()
+
+
+@thorough_only
+def test_a_controller_that_is_stopped_as_it_starts_is_said_to_be(flurm, monkeypatch, tmp_path):
+    (tmp_path / "pykka.py").write_text("import os; print('a line of its log', flush=True); os._exit(0)")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    assert flurm("start") == (1, "", "Error: the controller was stopped while it started\n")
 
 
 def test_no_line_of_help_is_cut_short(flurm, monkeypatch):
