@@ -69,3 +69,10 @@ def test_sacct_gives_a_job_the_cpu_time_of_its_steps_in_documents_too():
     times = PAST_JOB.write(job, Scene(versions.NEWEST, lambda *_: []))["time"]
     found = [tuple(times[kind].values()) for kind in ("user", "system", "total")]
     assert found == [(3, 200_000), (0, 14), (3, 200_014)]
+
+
+@pytest.mark.parametrize(("given", "line"), [({}, "a|b"), ({"delimiter": "^|^"}, "a^|^b"), ({"delimiter": ""}, "ab")])
+def test_columns_are_joined_by_the_delimiter_even_by_an_empty_one(capsys, given, line):
+    columns = [each._replace(title=title) for each, title in zip(COLUMNS, "ab", strict=False)]
+    table.show(columns, [], {"parsable2": None, **given})
+    assert capsys.readouterr().out == f"{line}\n"

@@ -64,7 +64,7 @@ def chosen(wanted: str, columns: Iterable[Column], by_name: Iterable[Column] = (
 
 def show(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, str | None]) -> None:
     """Print them as the options of LAYOUTS say."""
-    bar, has_bars = options.get("delimiter") or "|", not options.keys().isdisjoint(("parsable", "parsable2"))
+    bar, has_bars = options.get("delimiter", "|") or "", not options.keys().isdisjoint(("parsable", "parsable2"))
     safe: Callable[[str], str] = visible if sys.stdout.isatty() else str
 
     def line(cells: Iterable[object], mark: str = "") -> None:
