@@ -80,3 +80,15 @@ def test_a_script_whose_lines_end_in_returns_alone_is_refused(tmp_path):
 def test_a_waiting_job_wants_a_node_once_however_many_tasks_go_there():
     job = JobInfo(num_nodes=2, req_nodes="n[2,1-2]")
     assert (node_count(job), sizes._node_numbers(job, None)) == (2, "2")
+
+
+def test_a_step_goes_by_the_list_that_its_job_was_laid_out_with(hosts):
+    outside = {"SLURM_DISTRIBUTION": "arbitrary", "SLURM_ARBITRARY_NODELIST": "n[3,1,3]", "SLURM_NTASKS": "3"}
+    inside = outside | {"SLURM_JOB_ID": "7"}
+    assert in_force([], inside).get("nodelist") == in_force([("ntasks", "3")], inside).get("nodelist") == "n3,n1,n3"
+    assert in_force([("ntasks", "2")], inside)["nodelist"] == "n3,n1"
+    assert in_force([("nodelist", "n1")], inside)["nodelist"] == "n1"
+    assert in_force([("ntasks", "1")], inside | {"SLURM_HOSTFILE": hosts})["nodelist"] == "n2"
+    assert "nodelist" not in in_force([("distribution", "block")], inside)
+    assert "nodelist" not in in_force([], outside)
+    assert "nodelist" not in in_force([], inside | {"SLURM_ARBITRARY_NODELIST": "n[3"})

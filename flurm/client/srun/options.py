@@ -8,10 +8,12 @@ from collections.abc import Mapping, Sequence
 
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.job_fields.gpus import gpus_in, gpus_of_gres
+from flurm.client.job_fields.layout import is_arbitrary
 from flurm.client.options import Given, flag, maybe, takes
 from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import options_with
+from protocol.hostlist import HostlistError, expand
 
 __all__ = ["OF_ALL_PARTS", "OPTIONS", "in_force", "with_the_jobs_cpus"]
 
@@ -93,7 +95,8 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
         handed.pop("hint", None)  # it was about the cores of another part of the job
     options = settled(handed | told, gathered(given), "srun")
     are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
-    return with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
+    options = with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
+    return _with_the_jobs_list(options, variables)
 
 
 def with_the_jobs_cpus(options: Options, variables: Mapping[str, str]) -> dict[str, str | None]:
@@ -102,6 +105,18 @@ def with_the_jobs_cpus(options: Options, variables: Mapping[str, str]) -> dict[s
     is_exact = ("exact" in options or "exclusive" in options) and "overcommit" not in options
     each = variables.get("SLURM_CPUS_PER_TASK")
     return {"cpus_per_task": each, **options} if each and is_exact and not options.get("cpus_per_gpu") else {**options}
+
+
+def _with_the_jobs_list(options: Options, variables: Mapping[str, str]) -> Options:
+    """A step with --distribution=arbitrary that names no nodes has those that its job named for its tasks."""
+    if "jobid" not in options or options.get("nodelist") or not is_arbitrary(options):
+        return options
+    try:
+        names = expand(variables.get("SLURM_ARBITRARY_NODELIST"))
+    except HostlistError:
+        return options
+    tasks = int(text) if (text := options.get("ntasks") or "").isdecimal() else None
+    return {**options, "nodelist": ",".join(names[:tasks])} if names else options
 
 
 def _meant(given: Given) -> Given:
