@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.node_daemon.flurm_nodes import RELEASES, flurm_nodes, needs_slurmctld
+from tests.node_daemon.flurm_nodes import flurm_nodes, needs_slurmctld
 from tests.thorough import thorough_only
 
 pytestmark = needs_slurmctld
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=["22.05", pytest.param("24.11", marks=[pytest.mark.trixie, thorough_only])])
 def slurm(request):
     with flurm_nodes(request.param) as cluster:
         yield cluster

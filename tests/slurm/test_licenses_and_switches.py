@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.slurm.cluster import RELEASES
 from tests.slurm.flurm_cluster import FlurmCluster, start_flurm
 from tests.slurm.real_slurmd import await_text
 from tests.slurm.slurm_conf import slurm_conf
@@ -57,7 +56,7 @@ class Site(FlurmCluster):
             time.sleep(0.05)
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=["22.05", pytest.param("24.11", marks=thorough_only)])
 def site(request: pytest.FixtureRequest) -> Iterator[Site]:
     if reason := why_not(request.param):
         pytest.skip(reason)
