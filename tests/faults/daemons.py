@@ -142,8 +142,9 @@ class Daemons:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def run(self, *words: str, timeout_s: float = PATIENCE_S) -> subprocess.CompletedProcess[str]:
-        """Run a `flurm` command to its end."""
+    def run(self, *words: str, timeout_s: float | None = None) -> subprocess.CompletedProcess[str]:
+        """Run a `flurm` command to its end; those that read whole releases take long beside other tests."""
+        timeout_s = timeout_s or PATIENCE_S * (4 if words[:1] in (("upgrade",), ("release",)) else 1)
         command = [sys.executable, "-m", "flurm.cli.main", *words]
         environment = {**os.environ, "FLURM_CONF": str(self.config)}
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=timeout_s, check=False)

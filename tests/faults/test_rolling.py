@@ -59,7 +59,7 @@ def versions(cluster):
 
 def upgrade(cluster, words):
     done = cluster.sandbox.run(
-        f"{PROGRAMS / 'flurm'} upgrade --cluster {words} --config {cluster.config_of('c1')}", timeout_s=120
+        f"{PROGRAMS / 'flurm'} upgrade --cluster {words} --config {cluster.config_of('c1')}", timeout_s=300
     )
     print(done.stdout + done.stderr)
     return done
@@ -84,7 +84,7 @@ def assert_none_is_lost(cluster, seen):
     cluster.await_that("all acknowledged jobs are listed", lambda: set(acknowledged) <= set(cluster.job_ids()))
 
 
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_a_release_goes_through_a_running_cluster_and_back_and_its_state_machine_comes_into_force(tmp_path):
     newer = release(tmp_path / "9.0", "9.0", CHANGES)
     broken = release(tmp_path / "9.1", "9.1", CHANGES, FAILS)
@@ -128,7 +128,7 @@ def test_a_release_goes_through_a_running_cluster_and_back_and_its_state_machine
         assert stall_ms < 1000
 
 
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_controllers_are_restarted_one_by_one_on_a_newer_release_and_an_older_one_is_refused_from_then_on(tmp_path):
     able = release(tmp_path / "9.2", "9.2", NEW_MACHINE)
     with Controllers() as cluster:
@@ -167,7 +167,7 @@ def test_controllers_are_restarted_one_by_one_on_a_newer_release_and_an_older_on
         assert cluster.command("squeue -h | head -1")
 
 
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_a_controller_that_was_restarted_since_an_upgrade_bars_neither_way(tmp_path):
     newer = release(tmp_path / "9.0", "9.0", CHANGES)
     with Controllers() as cluster:

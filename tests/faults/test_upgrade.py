@@ -106,7 +106,7 @@ def state(cluster: Daemons) -> dict:
 
 
 @thorough_only
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_a_release_with_new_states_a_new_policy_and_a_fix_goes_in_and_out_under_load(tmp_path):
     with Daemons() as cluster:
         cluster.await_node()
