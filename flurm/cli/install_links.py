@@ -60,7 +60,7 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
         _make_environment(libexec)
         for name, module in daemons.items():
             program = _copy_interpreter(libexec, name)
-            _write(directory / name, _launcher(program, module))
+            _write(directory / name, _launcher([str(program)], module))
             click.echo(f"{directory / name}")
     except OSError as error:
         raise click.ClickException(f"cannot write {error.filename}: {error.strerror}") from error
@@ -79,9 +79,17 @@ def _write_clients(directory: Path) -> None:
     With -p bash hands them on, and reads no BASH_ENV."""
     bash = shutil.which("bash", path=os.defpath)
     shell = f"{bash} -p" if bash else "/bin/sh"
+    python = [sys.executable, "-E"] if _is_found_without_variables() else [sys.executable]
     for name in CLIENT_COMMANDS:
-        _write(directory / name, _launcher(Path(sys.executable), f"flurm.cli.main {name}", shell))
+        _write(directory / name, _launcher(python, f"flurm.cli.main {name}", shell))
         click.echo(f"{directory / name}")
+
+
+def _is_found_without_variables() -> bool:
+    """Whether this FLURM runs under -E, which keeps the PYTHONPATH and PYTHONHOME of a job from its commands."""
+    argv = [sys.executable, "-E", "-P", "-c", f"import {__name__} as it, flurm.client.connection; print(it.__file__)"]
+    done = subprocess.run(argv, capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
+    return os.path.realpath(os.fsdecode(done.stdout.rstrip(b"\n"))) == os.path.realpath(__file__)
 
 
 def _is_foreign(path: Path) -> bool:
@@ -91,8 +99,8 @@ def _is_foreign(path: Path) -> bool:
         return b"flurm.cli." not in file.read(4096)
 
 
-def _launcher(program: Path, module: str, shell: str = "/bin/sh") -> str:
-    return f'#!{shell}\nexec {shlex.quote(str(program))} -X utf8 -P -m {module} "$@"\n'
+def _launcher(python: list[str], module: str, shell: str = "/bin/sh") -> str:
+    return f'#!{shell}\nexec {shlex.join(python)} -X utf8 -P -m {module} "$@"\n'
 
 
 def _make_environment(libexec: Path) -> None:

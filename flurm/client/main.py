@@ -20,6 +20,7 @@ from flurm.client.options import UsageError, parse
 from flurm.client.version import VERSION_TEXT
 from flurm.collector import spare_the_collector
 from flurm.streams import BROKEN_PIPE, INTERRUPTED, to_the_end, told_of_output
+from flurm.utf8 import speak_utf8
 from protocol.hostlist import HostlistError
 
 if TYPE_CHECKING:
@@ -142,6 +143,7 @@ class _Once:
 
 def main() -> int:
     """`python -m flurm.client.main squeue ...`, for a shell without the `flurm` command."""
+    speak_utf8()
     spare_the_collector()
     return to_the_end(lambda: run(sys.argv[1], sys.argv[2:]))
 

@@ -30,6 +30,13 @@ def test_a_program_reads_utf8_and_prints_what_is_none(locale):
     assert subprocess.check_output([sys.executable, "-c", ECHO, given], env=os.environ | locale) == given + b" True\n"
 
 
+@thorough_only
+@pytest.mark.parametrize("given", [{}, {"LANG": "C"}, {"LC_CTYPE": "POSIX"}, {"LC_CTYPE": "C.UTF-8"}])
+def test_the_locale_that_python_gives_itself_is_not_handed_on(given):
+    code = "import os, flurm.utf8; flurm.utf8.speak_utf8(); print(os.environ.get('LC_CTYPE'))"
+    assert subprocess.check_output([sys.executable, "-c", code], env=given, text=True) == f"{given.get('LC_CTYPE')}\n"
+
+
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
 def test_a_listing_is_printed_whatever_pythonioencoding_says(monkeypatch, encoding):
     written = io.BytesIO()

@@ -178,5 +178,6 @@ def _shell(config: Config) -> list[str]:
             return [os.environ.get("SHELL") or pwd.getpwuid(os.getuid()).pw_shell]
         except KeyError:
             return ["/bin/sh"]
-    line = f'exec "$0" -P -m flurm.client.main srun {config.interactive_step_options}'
+    flags = "-EP" if sys.flags.ignore_environment else "-P"
+    line = f'exec "$0" {flags} -m flurm.client.main srun {config.interactive_step_options}'
     return ["/bin/sh", "-c", line, sys.executable]
