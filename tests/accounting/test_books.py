@@ -24,7 +24,7 @@ from flurm.storage.placing import RESTORED_HISTORY
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from tests.accounting.ledger import Ledger
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 MARCH_30 = 1711756800
 
@@ -211,6 +211,7 @@ def _zone(request):
     time.tzset()
 
 
+@thorough_only
 @pytest.mark.usefixtures("_zone")
 def test_every_second_counts_once_where_clocks_change_and_jobs_are_reported_late(tmp_path):
     books = Books(tmp_path)

@@ -35,6 +35,7 @@ def await_completed(office, count):
     office.until(f'[ "$(sacct -anXDP -S now-1hour -o state | uniq -c | xargs)" = "{count} COMPLETED" ]')
 
 
+@thorough_only
 def test_it_is_started_told_and_ended_as_slurmdbd_is():
     with Office(Cast("flurmdbd")) as office:
         assert "killing old daemon" in office.tries(f"{OWN}; flurm slurmdbd -Rtestc -n 5 -v").stderr

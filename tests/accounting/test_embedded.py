@@ -68,6 +68,7 @@ def test_who_has_cancelled_a_job_stands_in_the_audit_trail_and_its_end_in_the_fi
     )
 
 
+@thorough_only
 @pytest.mark.parametrize("is_stopped", [False, pytest.param(True, marks=thorough_only)])
 def test_a_backup_holds_accounts_and_history(office, is_stopped):
     office.does("sacctmgr -i add account a$RANDOM; scancel $(sbatch --parsable -p down --wrap true)")

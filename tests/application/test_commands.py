@@ -105,6 +105,7 @@ def test_a_second_start_says_who_runs(started):
     assert str(pid) in foreground.stderr
 
 
+@thorough_only
 @pytest.mark.parametrize("key", ["slurmctld_port", "slurmd_port"])
 def test_a_start_fails_where_another_program_has_a_port_that_jobs_need(tmp_path, key):
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -151,6 +152,7 @@ def test_a_start_tells_what_to_type_next_and_that_works(tmp_path):
         flurm("stop", config=config)
 
 
+@thorough_only
 def test_commands_without_a_controller_say_what_to_do(tmp_path):
     config = write_config(tmp_path)
     for command in ("status", "tree", "stop"):

@@ -74,6 +74,7 @@ def test_a_job_whose_answer_was_lost_is_not_submitted_again_at_the_next_controll
         assert list(jobs) == [answer.job_id] == [lost.result().body.job_id]
 
 
+@thorough_only
 def test_who_waits_at_a_controller_that_has_lost_the_others_is_soon_sent_to_the_next(tmp_path):
     with Three(tmp_path) as cluster:
         lost, other = cluster.client("c2"), cluster.client("c3")

@@ -20,6 +20,7 @@ from actors import prometheus_exporter
 from flurm.web import app, page, rest
 from tests.application.controllers import running
 from tests.faults.daemons import Daemons
+from tests.thorough import thorough_only
 
 READING = {"GET", "HEAD"}
 CHANGING = ("POST", "PUT", "PATCH", "DELETE")
@@ -128,6 +129,7 @@ def test_a_request_whose_sender_has_hung_up_is_not_taken_for_the_owners(cluster,
     assert list(tmp_path.iterdir()) == []
 
 
+@thorough_only
 def test_strangers_who_take_every_connection_and_thread_hold_up_neither_each_other_nor_the_owner(cluster):
     cluster.evaluate("sys.suspend('flurm_health_checker')")  # /health now takes its two seconds
     with contextlib.ExitStack() as strangers:

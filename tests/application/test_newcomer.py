@@ -30,6 +30,7 @@ def refuses(cluster, name):
     return is_refused((cluster.hosts[name], cluster.port))
 
 
+@thorough_only
 def test_a_newcomer_refuses_clients_until_it_is_a_member_and_has_what_the_others_have(cluster):
     jobs = {cluster.client("c1").submit("true", priority=0) for _ in range(50)}
     cluster.newcomer("c4", "127.0.0.4").start()
@@ -49,6 +50,7 @@ def test_one_whose_addition_has_ended_with_its_leader_is_added_at_the_next_try(c
     until(lambda: "c4" in system.env.published.members.voters and not system.env.published.members.learners)
 
 
+@thorough_only
 def test_a_controller_that_was_removed_refuses_clients_at_once(cluster):
     Members(cluster.controllers["c1"].system).remove("c2")
     until(lambda: refuses(cluster, "c2"), 3)

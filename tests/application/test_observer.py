@@ -96,6 +96,7 @@ def test_the_observer_shows_tree_process_jobs_nodes_and_load(config, tmp_path):
         flurm("scancel", job_id, config=config)
 
 
+@thorough_only
 def test_top_sorts_processes(config):
     rows = json.loads(flurm("top", "--json", "--sort", "memory", "-n", "50", "--interval", "0.2", config=config).stdout)
     assert [row["memory"] for row in rows] == sorted((row["memory"] for row in rows), reverse=True)
@@ -114,6 +115,7 @@ def test_trace_shows_the_messages_of_a_process_and_leaves_no_trace(config):
     assert (wrong.returncode, "did you mean flurm_scheduler_engine?" in wrong.stderr) == (1, True)
 
 
+@thorough_only
 def test_the_last_messages_of_a_process_are_kept_on_request(config):
     flurm("eval", "sys.log('flurm_job_manager', 5)", config=config)
     kept = until(lambda: json.loads(flurm("eval", "--json", "sys.log('flurm_job_manager', 5)", config=config).stdout))

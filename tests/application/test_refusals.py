@@ -80,6 +80,7 @@ def test_a_plan_that_was_edited_wrongly_is_refused_before_it_is_run(place, capsy
     assert words in capsys.readouterr().err
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("keys", "words"),
     [
@@ -98,6 +99,7 @@ def test_a_start_that_cannot_be_says_which_key_to_change(place, keys, words):
     assert len(done.stderr.splitlines()) == 1
 
 
+@thorough_only
 def test_a_start_without_a_place_for_the_nodes_jobs_fails(place):
     config = write_config(place, embedded_node=True)
     config.write_text(config.read_text() + '[flurm.slurmd]\nspool_dir = "noise"\n')

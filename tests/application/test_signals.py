@@ -42,6 +42,7 @@ def is_alive(pid: int) -> bool:
     return Path(f"/proc/{pid}/stat").exists() and Path(f"/proc/{pid}/stat").read_text().split(")")[1].split()[0] != "Z"
 
 
+@thorough_only
 def test_logs_that_were_moved_away_are_opened_anew_at_sigusr2(cluster, tmp_path):
     _, controller, node = cluster
     logs = [tmp_path / "log" / "flurm.log", tmp_path / "log" / "flurmd.log"]

@@ -23,6 +23,7 @@ def counted(row):
     )
 
 
+@thorough_only
 def test_the_tree_accounts_for_every_thread_that_the_kernel_knows_of():
     with Daemons() as cluster:
         cluster.await_node()

@@ -18,6 +18,7 @@ from protocol.auth import CredentialError, TokenKey, make_user_token
 from tests.application.controllers import until
 from tests.application.three import Three
 from tests.config.test_auth import config, key_file
+from tests.thorough import thorough_only
 
 NOW_S = 10_000
 USERS = {"ann": (1, 1), "ben": (2, 2)}
@@ -135,6 +136,7 @@ def test_a_faulty_file_is_refused_with_what_is_wrong(tmp_path, text, mode, said)
         authority(tmp_path, text=text, mode=mode)
 
 
+@thorough_only
 def test_every_controller_has_the_new_keys_after_a_reconfiguration(tmp_path):
     key_file(tmp_path / "provider.json", published("a").encode())
 

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slurm, pytest.mark.timeout(900 if THOROUGH else 120)]
 LOOKED_AT = [name for name in echo.names() if name not in texts.ELSEWHERE] if THOROUGH else texts.SAMPLE
 
 
-@pytest.fixture(scope="module", params=echo.RELEASES)
+@pytest.fixture(scope="module", params=echo.RELEASES if THOROUGH else ["22.05"])
 def clients(request: pytest.FixtureRequest) -> Iterator[object]:
     if reason := why_not(request.param):
         pytest.skip(reason)

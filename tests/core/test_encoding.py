@@ -14,6 +14,7 @@ from flurm.core.records.jobs import ArrayTask, Job, JobSpec, NodeShare
 from flurm.core.records.nodes import Node, Partition
 from tests.core.any_record import any_of
 from tests.core.world import ALICE, World
+from tests.thorough import thorough_only
 
 
 @pytest.mark.parametrize("name", snapshot.WRITTEN)
@@ -44,6 +45,7 @@ def test_a_waiting_array_does_not_stop_snapshots(size):
     assert again.jobs[array].array.waiting == (1 << size) - 1
 
 
+@thorough_only
 def test_a_cluster_of_ten_thousand_nodes_is_written_down_with_jobs_on_all_of_them():
     world = World(nodes=10_000, cpus=1)
     running = world.start(min_nodes=10_000, num_tasks=10_000, min_cpus=10_000)

@@ -339,6 +339,7 @@ def test_another_user_may_not_speak_for_root(cluster, figures):
     assert refused.value.code == Errno.ESLURM_USER_ID_MISSING
 
 
+@thorough_only
 def test_500_idle_connections_do_not_stop_service_and_beyond_the_limit_the_oldest_go(crowded):
     figures = Figures(crowded)
     with contextlib.ExitStack() as idle:

@@ -38,6 +38,7 @@ def code_of(number: int) -> int:
     return number % 120
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "kill",
     [

@@ -120,6 +120,7 @@ def test_every_actor_dies_in_turn_and_no_acknowledged_job_is_lost_or_run_twice(h
         assert cluster.ask_http("/health")["status"] == "healthy"
 
 
+@thorough_only
 @pytest.mark.parametrize("how", ["kill", "crash"])
 def test_a_handler_that_dies_takes_nothing_along(how):
     with Daemons() as cluster:

@@ -12,6 +12,7 @@ from flurm.config import load
 from protocol.constants import JobState
 from tests.faults import matrix
 from tests.faults.daemons import BASE_STATE, Daemons
+from tests.thorough import thorough_only
 
 
 class Message(NamedTuple):
@@ -76,6 +77,7 @@ def busy(cluster: Tapped) -> None:
     cluster.ask_http("/health")
 
 
+@thorough_only
 def test_nobody_talks_to_whom_the_matrix_keeps_apart(messages):
     strays = {message for message in messages if not matrix.is_allowed(message.sender, message.receiver, message.kind)}
     assert strays == set()

@@ -12,6 +12,7 @@ from tests.thorough import thorough_only
 DISPATCHED = "sorted({type(each.module).__name__ for each in system.processes() if each.cpu_s is not None})"
 
 
+@thorough_only
 def test_clients_are_served_while_a_manager_hangs_on_the_shared_thread(monkeypatch):
     monkeypatch.setenv("FLURM_RUNTIME", "dispatcher")
     with Daemons() as cluster:

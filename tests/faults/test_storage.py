@@ -198,6 +198,7 @@ def written(segment: Path) -> int:
         return len(b"".join(pieces).rstrip(b"\0"))
 
 
+@thorough_only
 @pytest.mark.parametrize("cut", [30, *(pytest.param(each, marks=thorough_only) for each in (1, 1000))])
 def test_a_torn_log_loses_nothing_that_was_acknowledged_before_the_tear(cut):
     with Daemons() as cluster:

@@ -12,12 +12,13 @@ from tests.slurm import roots
 from tests.slurm.cluster import Cluster
 from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY
 from tests.slurm.slurm_conf import NODES
+from tests.thorough import thorough_only
 
 needs_slurmctld = [
     pytest.mark.slurm,
     pytest.mark.skipif(os.geteuid() != 0 or shutil.which("slurmctld") is None, reason="needs root and slurmctld"),
 ]
-RELEASES = ["22.05", pytest.param("24.11", marks=pytest.mark.trixie)]
+RELEASES = ["22.05", pytest.param("24.11", marks=[pytest.mark.trixie, thorough_only])]
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_S = 20.0
 

@@ -72,6 +72,7 @@ def test_a_number_that_is_another_processs_by_now_is_not_asked_to_make_way(tmp_p
         bystander.kill()
 
 
+@thorough_only
 def test_without_foreground_the_daemon_leaves_the_terminal(stopped_cluster):
     cluster = stopped_cluster
     argv = [word for word in cluster.command() if word != "-D"]
@@ -124,6 +125,7 @@ def test_a_node_that_joins_registers_the_processors_that_its_line_says(stopped_c
     assert told.dynamic_conf == f"NodeName=n1 RealMemory=512 Port={cluster.port} CPUs=8 Weight=3"
 
 
+@thorough_only
 def test_a_line_that_cannot_be_honoured_keeps_the_node_from_starting(stopped_cluster):
     argv = stopped_cluster.command("-Z", "--conf", "CPUs=8 Port=7")
     done = subprocess.run(argv, capture_output=True, text=True, timeout=PATIENCE_S, check=False)

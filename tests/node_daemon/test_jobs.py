@@ -39,6 +39,7 @@ def test_a_ping_is_answered_in_its_version_and_with_a_credential(cluster):
     assert isinstance(answer.body, PingResponse)
 
 
+@thorough_only
 def test_a_node_that_is_asked_registers_again_and_tells_what_runs(cluster):
     begun(cluster, 7, WAITING)
     cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS)
@@ -74,6 +75,7 @@ def test_a_launch_that_arrives_twice_runs_once(cluster):
     assert (cluster.work / "count").read_text() == "ran\n"
 
 
+@thorough_only
 def test_a_requeued_job_runs_again(cluster):
     cluster.launch(7, "exit 1")
     assert cluster.ended(7).job_rc == 1 << 8
@@ -109,6 +111,7 @@ def test_a_former_leader_cannot_launch_a_run_that_is_over_but_a_namesake_runs(cl
     assert cluster.launch(7, "true", start_s=int(time.time()) - begun_ago_s) == answer
 
 
+@thorough_only
 def test_a_job_that_is_over_is_said_to_be_gone(cluster):
     cluster.launch(7, "true")
     cluster.ended(7)
@@ -126,6 +129,7 @@ def test_a_signal_reaches_the_batch_script(cluster):
     assert cluster.output(7) == "got USR1\n"
 
 
+@thorough_only
 def test_a_signal_for_the_steps_of_a_job_does_not_reach_its_script(cluster):
     begun(cluster, 7, WAITING)
     assert cluster.node.code(MessageType.REQUEST_SIGNAL_TASKS, SignalTasks(whole(7), 0, signal.SIGKILL)) == 0
@@ -134,6 +138,7 @@ def test_a_signal_for_the_steps_of_a_job_does_not_reach_its_script(cluster):
     assert cluster.ended(7).job_rc == 7 << 8
 
 
+@thorough_only
 def test_a_signal_to_a_job_that_is_not_here_is_refused(cluster):
     request = SignalTasks(whole(99, BATCH_STEP), KillFlag.JOB_BATCH, signal.SIGUSR1)
     assert cluster.node.code(MessageType.REQUEST_SIGNAL_TASKS, request) == Errno.ESLURM_INVALID_JOB_ID
@@ -154,12 +159,14 @@ def test_a_job_over_its_time_limit_is_killed_after_the_grace_and_told_why(cluste
     assert cluster.output(7).endswith(" DUE TO TIME LIMIT ***\n")
 
 
+@thorough_only
 def test_an_aborted_job_is_killed_at_once(cluster):
     begun(cluster, 7, STUBBORN)
     assert cluster.node.code(MessageType.REQUEST_ABORT_JOB, kill(7)) == 0
     assert cluster.ended(7).job_rc == signal.SIGKILL
 
 
+@thorough_only
 def test_a_job_that_is_requeued_is_told_so(cluster):
     begun(cluster, 7, "echo ready > up; sleep 600")
     assert cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7, JobState.PENDING)) == 0
@@ -167,6 +174,7 @@ def test_a_job_that_is_requeued_is_told_so(cluster):
     assert cluster.output(7).endswith(" DUE TO JOB REQUEUE ***\n")
 
 
+@thorough_only
 def test_a_message_to_a_job_appears_in_its_output(cluster):
     begun(cluster, 7, WAITING)
     request = JobNotify(step_id=whole(7), message="hello there\udce9")
@@ -176,6 +184,7 @@ def test_a_message_to_a_job_appears_in_its_output(cluster):
     assert cluster.output(7).startswith("slurmstepd: error: hello there\N{REPLACEMENT CHARACTER}\n")
 
 
+@thorough_only
 def test_a_message_of_any_length_keeps_no_job_from_its_end(cluster):
     begun(cluster, 7, WAITING)
     request = JobNotify(step_id=whole(7), message="x" * (20 << 20))
@@ -206,6 +215,7 @@ def test_the_usage_of_a_running_job_can_be_asked_for(cluster):
     assert stat.step_pids.pid
 
 
+@thorough_only
 def test_the_usage_of_a_job_that_is_not_here_is_refused(cluster):
     assert cluster.node.code(MessageType.REQUEST_JOB_STEP_STAT, whole(99, BATCH_STEP)) == Errno.ESLURM_INVALID_JOB_ID
 

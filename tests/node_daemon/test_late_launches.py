@@ -63,6 +63,7 @@ def is_refused(cluster):
     return REFUSED in cluster.log.read_text() and not list(cluster.place.glob("spool/job*"))
 
 
+@thorough_only
 @pytest.mark.parametrize("word", ["n2", Errno.ESLURM_JOB_PENDING])
 def test_a_launch_that_its_sender_has_given_up_is_not_begun_without_a_yes(cluster, word):
     says(cluster, word)
@@ -71,6 +72,7 @@ def test_a_launch_that_its_sender_has_given_up_is_not_begun_without_a_yes(cluste
     assert is_refused(cluster)
 
 
+@thorough_only
 @pytest.mark.parametrize("nodes", ["n1", "n2"])
 def test_a_launch_of_a_controller_that_restarts_waits_for_its_word(cluster, nodes):
     says(cluster, Errno.ESLURM_IN_STANDBY_MODE)
@@ -92,6 +94,7 @@ def test_a_script_that_runs_elsewhere_is_not_refused_aloud_for_slurmctld_would_e
     assert is_refused(cluster)
 
 
+@thorough_only
 def test_with_one_it_is_for_slurmctld_would_not_send_it_again(cluster):
     says(cluster, "n[1-2]")
     with hanging(cluster):

@@ -55,6 +55,7 @@ def test_a_job_whose_prolog_fails_is_put_back_in_the_queue_and_the_node_says_tha
     assert output.stat().st_uid == USER.pw_uid
 
 
+@thorough_only
 def test_a_text_of_a_user_keeps_no_prolog_from_running(site):
     site.program("prolog", f'echo "$SLURM_JOB_WORK_DIR" > {site.place}/told')
     site.start()
@@ -65,6 +66,7 @@ def test_a_text_of_a_user_keeps_no_prolog_from_running(site):
     assert (site.place / "told").read_text() == "/tmp\n"
 
 
+@thorough_only
 def test_a_job_that_may_not_be_put_back_is_killed(site):
     site.program("prolog", "exit 3")
     refusal = MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=Errno.ESLURM_DISABLED)
@@ -439,6 +441,7 @@ def test_a_prolog_that_has_failed_unheard_drains_the_node_under_the_next_daemon(
     assert site.controller.wait_for(MessageType.REQUEST_UPDATE_NODE).record.reason == "Prolog error"
 
 
+@thorough_only
 def test_an_epilog_that_fails_is_reported(site):
     site.program("epilog", "exit 1")
     site.start()
@@ -507,6 +510,7 @@ def test_health_is_checked_before_the_node_registers_and_when_asked(site):
     assert site.said("health") == "checked n1"
 
 
+@thorough_only
 def test_the_reboot_program_gets_the_features_that_the_node_shall_have(site):
     site.program("reboot", f'echo "$#" "$1" > {site.place}/reboot.said')
     site.start()

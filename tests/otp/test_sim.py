@@ -9,6 +9,7 @@ import pytest
 import flurm.otp.runtime.sim as sim
 from flurm.otp import CallTimeout, GenServer, NoReply, Ok, Reply
 from flurm.otp.runtime.sim import Deadlock, Livelock, Simulation
+from tests.thorough import thorough_only
 
 
 class Runner(GenServer):
@@ -115,6 +116,7 @@ print(hashlib.sha1(repr([storm(seed)[1] for seed in range(5)]).encode()).hexdige
 """
 
 
+@thorough_only
 def test_another_interpreter_repeats_a_run_to_the_last_event():
     digests = {
         subprocess.run(

@@ -34,6 +34,7 @@ from protocol.errors import DecodeError
 from protocol.frame import Frame, decode_frame, encode_frame
 from protocol.messages import LaunchCredential, SbcastCredential
 from tests.protocol.wire_data import KEY, RECORDED_VERSIONS, TOKEN_KEY, TOKEN_RECORDINGS, recorded_frames
+from tests.thorough import thorough_only
 
 ALL_RECORDINGS = RECORDED_VERSIONS + TOKEN_RECORDINGS
 
@@ -202,6 +203,7 @@ def test_a_recorded_sbcast_token_is_the_one_that_we_make(recording):
     assert checked == 2
 
 
+@thorough_only
 @pytest.mark.parametrize("version", ALL_RECORDINGS)
 def test_a_body_that_is_cut_short_anywhere_is_refused_with_field_and_offset(version):
     for frame in frames_of(version):

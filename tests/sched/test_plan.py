@@ -14,6 +14,7 @@ from flurm.sched.policies import BUILT_IN, Backfill, Fairshare, Fifo
 from flurm.sched.queue import queue_order
 from flurm.sched.screening import Screen
 from tests.sched.builders import TestCluster, cluster_of, node_of, nodes_of
+from tests.thorough import thorough_only
 
 EASY, CONSERVATIVE = 1, 50
 
@@ -291,6 +292,7 @@ def test_a_job_that_is_first_is_told_resources_once_its_partition_is_back():
     assert reasons(passed(cluster)) == {job: "Resources"}
 
 
+@thorough_only
 @pytest.mark.parametrize("busy", [True, False])
 def test_jobs_that_are_told_the_same_as_their_like_would_have_found_that_themselves(busy, monkeypatch):
     state = sched_pass.with_everything(sched_pass.cluster(busy))

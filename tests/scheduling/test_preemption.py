@@ -17,6 +17,7 @@ from flurm.sched.queue import queue_order
 from protocol.constants import MessageType
 from tests.bridge.sent import description
 from tests.scheduling.site import ALICE, BOB, Site, spec_of
+from tests.thorough import thorough_only
 
 
 def tiers(mode="CANCEL", *lines, **size):
@@ -234,6 +235,7 @@ def test_three_jobs_on_the_same_cores_take_turns():
     assert seen == [1, 2, 3, 1, 2]
 
 
+@thorough_only
 def test_a_pass_picks_200_victims_and_the_next_one_the_rest():
     state = with_everything(cluster(busy=True))
     first = plan(state, queue_order(state, 0), 0)

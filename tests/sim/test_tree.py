@@ -8,7 +8,7 @@ import pytest
 from flurm.cli import simulate
 from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 ROUNDS, SEEDS, MINUTES = (4, 5, 5) if THOROUGH else (1, 2, 1)
 
@@ -36,6 +36,7 @@ def test_five_controllers_go_on_with_two_of_them_away():
     assert during and all(op.code is not None for op in during)
 
 
+@thorough_only
 def test_the_same_plan_gives_the_same_run():
     first, second = (world.run(plan.make(5, seconds=20)) for _ in range(2))
     assert first.trail == second.trail

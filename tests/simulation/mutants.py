@@ -201,10 +201,3 @@ MUTANTS: dict[str, Callable[[Any], None]] = {
 
 ENOUGH = 300
 """Within so many seeds every planted bug shows."""
-
-RARE = {
-    "forget_the_vote_in_a_restart",
-    "vote_before_the_sync",
-    "answer_for_what_was_not_compared",
-}
-"""Those that take many seeds, and so some seconds: the default run leaves them out."""

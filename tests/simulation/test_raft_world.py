@@ -12,7 +12,7 @@ from flurm.simulation.faults import Fault, FaultKind, Plan, plan_of
 from flurm.simulation.network import Network
 from flurm.simulation.recording import Recorder
 from flurm.simulation.shrink import shrink
-from tests.simulation.mutants import ENOUGH, MUTANTS, RARE
+from tests.simulation.mutants import ENOUGH, MUTANTS
 from tests.thorough import THOROUGH, thorough_only
 
 SEEDS = int(os.environ.get("FLURM_SIM_SEEDS", "100"))
@@ -27,7 +27,7 @@ def test_whatever_goes_wrong_nothing_that_was_agreed_on_is_lost_and_the_cluster_
     assert sum(outcome.elections for outcome in outcomes) > 30, "and leaders changed"
 
 
-@pytest.mark.parametrize("mutant", [name for name in MUTANTS if THOROUGH or name not in RARE])
+@pytest.mark.parametrize("mutant", MUTANTS if THOROUGH else ["vote_for_any_log", "apply_more_than_is_committed"])
 def test_a_planted_bug_is_found(mutant, monkeypatch):
     MUTANTS[mutant](monkeypatch)
     assert any(raft_world.run(plan_of(seed)).problem for seed in range(ENOUGH))

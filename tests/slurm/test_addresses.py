@@ -62,6 +62,7 @@ def test_clients_and_nodes_find_the_controller_over_ipv6(release: str) -> None:
         assert "::1" in made.run("ss -Hltn 'sport = :6817'").stdout
 
 
+@thorough_only
 @pytest.mark.parametrize("release", RELEASES)
 def test_clients_go_on_at_once_from_a_controller_that_says_that_it_stands_by(release: str) -> None:
     """After another number that says the same, those of 22.05 sleep for a minute."""

@@ -13,6 +13,7 @@ import flurm
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import Outcome, Sandbox
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 FLURM = PROGRAMS / "flurm"
 CONFIG = "/mnt/alice/flurm.toml"
@@ -55,6 +56,7 @@ def test_root_and_the_owner_are_served_and_others_are_told_that_the_socket_is_no
         assert refused.stderr.startswith(f"Error: the control socket {STATE}/flurm.sock is not yours"), command
 
 
+@thorough_only
 def test_the_kernel_says_who_asks_also_where_everybody_can_open_the_socket(machine):
     opened = machine.run(f"chmod 777 /mnt/alice {STATE} {STATE}/flurm.sock")
     assert opened.exit == 0, opened.stderr

@@ -146,6 +146,7 @@ def test_systemd_is_told_when_a_service_of_type_notify_serves(site):
     assert "slurmctld: fatal: --systemd: NOTIFY_SOCKET is not set" in outcome.stderr
 
 
+@thorough_only
 def test_another_slurmctld_takes_the_place_of_the_one_that_runs_slurms_own_too(site):
     succeeded(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld"))
     await_pid = "until [ -s /mnt/cluster/slurmctld.pid ]; do sleep 0.05; done; cat /mnt/cluster/slurmctld.pid"
@@ -186,6 +187,7 @@ def test_a_controller_that_cannot_start_says_why_and_leaves_nothing_behind(site)
     assert not site.read(f"{CLUSTER_DIR}/slurmctld.pid")
 
 
+@thorough_only
 def test_debug_levels_and_flags_are_shown_once_they_are_set(site):
     succeeded(sh(site, "slurmctld && scontrol setdebug debug2 && scontrol setdebugflags +backfill,gres"))
     succeeded(sh(site, "scontrol setdebugflags -gres"))

@@ -135,6 +135,7 @@ def running(box: Sandbox, daemon: str) -> str:
     return box.run(f"pgrep -x {daemon}").stdout
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("daemon", "slip", "said"),
     [pytest.param(*each, id=f"{each[0]} {each[2]}", marks=[thorough_only] * (each != SLIPS[0])) for each in SLIPS],

@@ -22,6 +22,7 @@ from tests.slurm.rights_story import await_up
 from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
@@ -53,7 +54,7 @@ def _machine() -> Sandbox:
     return sandbox
 
 
-@pytest.fixture(scope="module", params=["slurm", "flurm"])
+@pytest.fixture(scope="module", params=[pytest.param("slurm", marks=thorough_only), "flurm"])
 def site(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """A controller and its node n1, of Slurm or of FLURM."""
     with _machine() as sandbox:

@@ -158,12 +158,14 @@ def test_users_of_22_05_get_tokens_as_the_site_allows(option: str, told: str) ->
     limits_hold("22.05", option, told)
 
 
+@thorough_only
 @pytest.mark.trixie
 @LIMITS
 def test_users_of_24_11_get_tokens_as_the_site_allows(option: str, told: str) -> None:
     limits_hold("24.11", option, told)
 
 
+@thorough_only
 def test_a_node_needs_no_key_for_the_tokens_of_users() -> None:
     if reason := why_not("22.05"):
         pytest.skip(reason)

@@ -51,6 +51,7 @@ def test_the_first_releases_daemon_works_with_todays(first, older):
         assert end(cluster, over_a_restart, "over-a-restart") == (JobState.FAILED, 3)
 
 
+@thorough_only
 @pytest.mark.parametrize("order", ["controller first", pytest.param("node first", marks=thorough_only)])
 def test_jobs_of_the_first_release_run_on_through_the_upgrade_of_its_daemons(first, order):
     with Mixed(first, first) as cluster:

@@ -12,6 +12,7 @@ from protocol.frame import Frame, encode_frame
 from protocol.messages import JobInfo, JobInfoResponse
 from protocol.versions import Version
 from tests.protocol.wire_data import DATA, RECORDED_VERSIONS, recorded_frames
+from tests.thorough import thorough_only
 from tests.wire.recordings import prefixed, wire
 
 REQUEST = recorded_frames("24.11")[0]
@@ -25,6 +26,7 @@ def jobs(count: int = 1, **fields: object) -> bytes:
     return encode_frame(Frame(MessageType.RESPONSE_JOB_INFO, Version.V24_11, HeaderFlag.NO_AUTH_CRED, body))
 
 
+@thorough_only
 @pytest.mark.parametrize("version", RECORDED_VERSIONS)
 def test_every_recorded_frame_can_be_printed_both_ways(version):
     count = len(recorded_frames(version))
