@@ -221,7 +221,7 @@ def _step_programs(settings: Settings) -> StepPrograms:
         task_epilog=now.task_epilog,
         unkillable=now.unkillable,
         unkillable_s=now.unkillable_s,
-        slurm_conf=now.slurm_conf,
+        slurm_conf=now.conf_for_jobs(),
         conf_dir=now.conf_dir,
         login_required=now.login_required,
         appends=now.appends,

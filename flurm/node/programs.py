@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from flurm.config import Config
+from flurm.config.nearby import CLIENT_CONF, is_started
 from flurm.config.values import strings
 from flurm.node.environment import Propagation, compress_counts, expand_counts
 
@@ -49,6 +50,8 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     slurm_conf: str = ""
+    own_state: str = ""
+    """The state directory, where the daemon is a user's: a controller there has left a slurm.conf for his jobs."""
     conf_dir: str = ""
     """Where oci.conf, gres.conf and their kin are looked for."""
     prolog: tuple[str, ...] = ()
@@ -70,6 +73,12 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     propagation: Propagation = Propagation()
     spank: dict[str, Any] = {}
     """Where the site has plugins: `plugins` (see `flurm.config.plugstack`), `slurm_conf`, the `level` of the log."""
+
+    def conf_for_jobs(self) -> str:
+        """Their SLURM_CONF, by which commands find the cluster whatever a script does to HOME; root's needs none."""
+        if self.slurm_conf or not (self.own_state and is_started(self.own_state)):
+            return self.slurm_conf
+        return f"{self.own_state}/{CLIENT_CONF}"
 
 
 class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +123,7 @@ def programs_of(config: Config) -> Programs:
     beside = Path(config.slurm_conf or "/").parent
     return Programs(
         slurm_conf=config.slurm_conf or "",
+        own_state=str(Path(config.state_dir).absolute()) if os.geteuid() else "",
         conf_dir=str(Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").parent),
         prolog=tuple(str(beside / each) for each in config.prolog),
         epilog=tuple(str(beside / each) for each in config.epilog),

@@ -14,7 +14,7 @@ from tests.slurm import roots
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import CLUSTER_DIR, Outcome, Sandbox
 from tests.slurm.test_clients import why_not
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 FLURM = str(PROGRAMS / "flurm")
 JOB_TIMEOUT_S = 20.0
@@ -62,6 +62,28 @@ def test_an_ordinary_user_starts_flurm_and_works_with_slurms_clients(release):
         assert client("squeue -h -t all -o '%i %u %T'").splitlines() == ["1 alice COMPLETED", "2 alice COMPLETED"]
         assert client("sacct -nPX -S now-1hour -o jobid,user,state") == "1|alice|COMPLETED\n2|alice|COMPLETED\n"
         assert machine.run([FLURM, "stop"], user="alice").exit == 0
+
+
+@thorough_only
+def test_commands_in_a_job_mean_the_cluster_that_runs_it():
+    with bare_machine("22.05") as machine:
+        machine.open_to_others(Path(FLURM), Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
+        ports = "slurmctld_port = 7817\nslurmd_port = 7818\nhttp_port = 0\n"
+        machine.write("/mnt/alice/b.toml", f'[flurm]\nstate_dir = "b"\ncluster_name = "second"\n{ports}', "alice")
+        succeeded(machine.run(f"{FLURM} start && {FLURM} start --config b.toml", "alice", timeout_s=90))
+
+        def clusters_meant(submit: str, before: str) -> list[str]:
+            asks = "; ".join(f"{each} show config" for each in (f"{FLURM} scontrol", "/usr/bin/scontrol"))
+            line = f"{submit} '{before}; {{ {asks}; }} > /mnt/alice/out'; sed -n 's/^ClusterName *= //p' out"
+            return succeeded(machine.run(line, "alice", timeout_s=60)).split()
+
+        batch, step = f"{FLURM} sbatch -QW --wrap", f"{FLURM} srun --export=NONE /bin/sh -c"
+        assert clusters_meant(batch, "export HOME=/mnt") == ["cluster"] * 2
+        assert clusters_meant(step, "export XDG_STATE_HOME=/mnt") == ["cluster"] * 2
+        for submit in (batch, f"SBATCH_EXPORT=NONE {batch}", step, f"{FLURM} run"):
+            assert clusters_meant(f"FLURM_CONF=b.toml {submit}", "cd /") == ["second"] * 2, submit
+        assert clusters_meant(f"FLURM_CONF=b.toml {FLURM} salloc -Q {step}", "cd /") == ["second"] * 2
+        succeeded(machine.run(f"{FLURM} stop && {FLURM} stop --config b.toml", "alice", timeout_s=60))
 
 
 def test_what_root_serves_tells_who_asks():

@@ -57,12 +57,14 @@ def without_tasks(environment: Mapping[str, str]) -> dict[str, str]:
 
 def exported(environment: Mapping[str, str], export: str | None) -> dict[str, str]:
     """The caller's variables that the job gets; `NAME=value` sets one, and a comma in quotes is part of it. Slurm's
-    own always come along."""
+    own always come along, and so does FLURM_CONF, with its whole path: the job's commands mean the same cluster."""
     words = _WORD.findall("ALL" if export is None else export)
     if "ALL" in [word.upper() for word in words]:
         chosen = dict(environment)
     else:
         chosen = {name: value for name, value in environment.items() if name.startswith("SLURM_")}
+    if named := environment.get("FLURM_CONF"):
+        chosen["FLURM_CONF"] = os.path.abspath(named)  # noqa: PTH100
     for word in words:
         name, equals, value = word.partition("=")
         if equals:
