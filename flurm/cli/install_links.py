@@ -11,7 +11,7 @@ an interpreter of its own name:
 LIBEXEC is a virtual environment in all but its size; whatever the daemons start in turn runs under the ordinary
 interpreter again, so that `pidof slurmd` names the daemon and not its step managers.
 
-With `--clients` DIR gets `sbatch`, `squeue` and the rest instead, for programs that call those: shell scripts alone.
+With `--clients` DIR gets `sbatch`, `squeue` and the rest instead, for programs that call those: short scripts alone.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
 
 CHECK_TIMEOUT_S = 60.0
+_FIRST_LINE_MOST = 127
+"""Linux before 5.1 reads no more of a script's first line."""
 _PTH = "flurm-links.pth"
 
 
@@ -60,7 +62,7 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
         _make_environment(libexec)
         for name, module in daemons.items():
             program = _copy_interpreter(libexec, name)
-            _write(directory / name, _launcher([str(program)], module))
+            _write(directory / name, _launcher(program, module))
             click.echo(f"{directory / name}")
     except OSError as error:
         raise click.ClickException(f"cannot write {error.filename}: {error.strerror}") from error
@@ -75,14 +77,23 @@ def _check_libexec(libexec: Path, directory: Path, force: bool) -> None:
 
 
 def _write_clients(directory: Path) -> None:
-    """Under bash where there is one: dash drops exported functions, such as `module`, from what a job is given.
-    With -p bash hands them on, and reads no BASH_ENV."""
-    bash = shutil.which("bash", path=os.defpath)
-    shell = f"{bash} -p" if bash else "/bin/sh"
-    python = [sys.executable, "-E"] if _is_found_without_variables() else [sys.executable]
+    flags = "-EPXutf8" if _is_found_without_variables() else "-PXutf8"
     for name in CLIENT_COMMANDS:
-        _write(directory / name, _launcher(python, f"flurm.cli.main {name}", shell))
+        _write(directory / name, _client(name, flags))
         click.echo(f"{directory / name}")
+
+
+def _client(name: str, flags: str) -> str:
+    """A Python script: a shell would change the variables that a job is given, and `pkill srun` would not find it.
+
+    Where the interpreter's path does not fit a first line it takes a shell after all, and bash where there is one: dash
+    drops exported functions, such as `module`. With -p bash hands them on, and reads no BASH_ENV.
+    """
+    first = f"#!{sys.executable} {flags}"
+    if len(os.fsencode(first)) <= _FIRST_LINE_MOST and len(first.split()) == 2:
+        return f'{first}\nimport sys\nfrom flurm.cli.main import main\nsys.argv.insert(1, "{name}")\nsys.exit(main())\n'
+    bash = shutil.which("bash", path=os.defpath)
+    return _launcher(Path(sys.executable), f"flurm.cli.main {name}", flags, f"{bash} -p" if bash else "/bin/sh")
 
 
 def _is_found_without_variables() -> bool:
@@ -99,8 +110,8 @@ def _is_foreign(path: Path) -> bool:
         return b"flurm.cli." not in file.read(4096)
 
 
-def _launcher(python: list[str], module: str, shell: str = "/bin/sh") -> str:
-    return f'#!{shell}\nexec {shlex.join(python)} -X utf8 -P -m {module} "$@"\n'
+def _launcher(program: Path, module: str, flags: str = "-X utf8 -P", shell: str = "/bin/sh") -> str:
+    return f'#!{shell}\nexec {shlex.quote(str(program))} {flags} -m {module} "$@"\n'
 
 
 def _make_environment(libexec: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-import flurm
+import flurm.testing
 from flurm.client.version import VERSION_TEXT
 from tests.thorough import thorough_only
 
@@ -28,8 +28,20 @@ def test_what_a_job_sets_for_its_python_is_nothing_to_them(tmp_path, variable):
     assert version_by_link(tmp_path / "bin", called_with={variable: str(tmp_path)}) == (0, VERSION_TEXT, "")
 
 
-def test_a_flurm_that_only_pythonpath_finds_is_still_found(tmp_path):
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "bare"], check=True)
+def test_they_have_their_names_and_hand_on_what_a_shell_would_change(tmp_path):
+    version_by_link(tmp_path / "bin")
+    with flurm.testing.cluster():
+        given = {"SHELLOPTS": "errexit", "IFS": ":", "PS1": "> ", "LC_ALL": "xx_YY"}
+        argv = [tmp_path / "bin/srun", "-D", tmp_path, "printenv", *given]
+        done = subprocess.run(argv, env=os.environ | given, capture_output=True, text=True)
+        assert (done.stdout.splitlines(), done.stderr) == ([*given.values()], "")
+        argv = [tmp_path / "bin/salloc", "-Q", "/bin/sh", "-c", "ps -o comm= -p $PPID"]
+        assert subprocess.check_output(argv, text=True) == "salloc\n"
+
+
+@pytest.mark.parametrize("place", ["bare", "with a blank", "long" * 40])
+def test_a_flurm_that_only_pythonpath_finds_is_still_found_wherever_its_python_lies(tmp_path, place):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / place], check=True)
     path = {"PYTHONPATH": os.pathsep.join([str(Path(flurm.__file__).parents[1]), *filter(None, sys.path)])}
-    told = version_by_link(tmp_path / "bin", tmp_path / "bare/bin/python", installed_with=path, called_with=path)
+    told = version_by_link(tmp_path / "bin", tmp_path / place / "bin/python", installed_with=path, called_with=path)
     assert told == (0, VERSION_TEXT, "")
