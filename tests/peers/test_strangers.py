@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import time
+from pathlib import Path
 
 import pytest
 import structlog
@@ -16,6 +17,7 @@ from actors.net.peers.frames import Hello, Lane
 from flurm import tls
 from flurm.tls import CertificateError, making
 from tests.peers.world import World, greet, heartbeat, says_nothing, until
+from tests.thorough import thorough_only
 
 
 @pytest.fixture
@@ -54,6 +56,29 @@ def test_a_certificate_of_another_authority_is_refused_on_both_sides(world, told
             each.peers.start()
         until(lambda: told("CERTIFICATE_VERIFY_FAILED") and told("ALERT"), "both have told")
     assert (a.got, b.got) == ([], [])
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("fault", "said"),
+    [
+        ("its authority", "CERTIFICATE_VERIFY_FAILED"),
+        ("our authority", "ALERT_UNKNOWN_CA"),
+        ("its name", "its certificate is of 'c'"),
+    ],
+)
+def test_a_certificate_that_is_not_taken_is_told_from_a_controller_that_is_away(world, tmp_path, fault, said):
+    with World(tmp_path / "other") as other:
+        files = (other if fault == "our authority" else world).files("a")
+        if fault == "our authority":
+            Path(files.ca).write_text(Path(files.ca).read_text() + Path(world.files("b").ca).read_text())
+        a = world.member("a", files)
+        b = (other if fault == "its authority" else world).member("c" if fault == "its name" else "b")
+        world.acquaint(b)
+        world.acquaint(a, also={"b": "{}:{}".format(*b.address)})
+        until(lambda: said in a.peers.distrust().get("b", ""), "the certificate is blamed")
+        b.peers.close()
+        until(lambda: not a.peers.distrust(), "it is no longer")
 
 
 def test_an_expired_certificate_is_refused(world, told):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import re
 import socket
 import ssl
 import threading
@@ -40,7 +39,6 @@ SHORTEST_S, LONGEST_S = 0.05, 1.0
 """How long after a failure it is tried again; twice as long each time, less up to half by chance."""
 SOON_S = 0.2
 """Who has something to send has it tried again so long after the last failure."""
-_DISTRUST = re.compile(r"Stranger|SSLCertVerificationError|SSLError: .*_ALERT_")
 STEADY_S = 1.0
 """A connection that held so long was none of the failures."""
 KEPT_AWAY = 16
@@ -68,6 +66,7 @@ class Link:
         self._connection: Connection | None = None
         self._closed = False
         self._is_waiting = False
+        self._distrust = ""
         self._failures = 0
         self._failed_s = 0.0
         self._kicked = threading.Event()
@@ -97,7 +96,7 @@ class Link:
     @property
     def distrust(self) -> str:
         """Why the last try failed, where somebody is there and a certificate, its or ours, was not taken."""
-        return self.last_error if not self.is_connected and _DISTRUST.match(self.last_error) else ""
+        return "" if self.is_connected else self._distrust
 
     def send(self, data: bytes) -> None:
         """Send a frame that may get lost; never blocks."""
@@ -135,7 +134,7 @@ class Link:
             try:
                 tls = self._connect()
             except (OSError, FrameError, Stranger, ValueError) as error:
-                self._failed(f"{type(error).__name__}: {error}")
+                self._failed(f"{type(error).__name__}: {error}", is_distrust=_is_distrust(error))
             else:
                 self._serve(tls)
             if not self._closed:
@@ -158,9 +157,10 @@ class Link:
             self._failures = 0
         self._failed(reason)
 
-    def _failed(self, reason: str) -> None:
+    def _failed(self, reason: str, *, is_distrust: bool = False) -> None:
         """Whoever calls now is told at once rather than left to wait."""
         self.last_error = reason
+        self._distrust = reason if is_distrust else ""
         self._failed_s = time.monotonic()
         self._failures += 1
         self._is_waiting = True
@@ -221,3 +221,10 @@ class Link:
         if self.lane is not Lane.CALL or not isinstance(frame, Answered | Refused):
             raise FrameError(f"{type(frame).__name__} may not come here")
         self.calls.take(frame)
+
+
+def _is_distrust(error: Exception) -> bool:
+    """Whether a certificate was not taken: the other side's here, or ours there, which TLS tells by an alert."""
+    if isinstance(error, Stranger | ssl.SSLCertVerificationError):
+        return True
+    return isinstance(error, ssl.SSLError) and "_ALERT_" in (getattr(error, "reason", None) or "")
