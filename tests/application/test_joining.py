@@ -23,7 +23,7 @@ from actors.net.joining.asking import JoinFailed, fetch_key
 from actors.net.joining.door import AT_ONCE
 from actors.net.joining.tokens import read
 from actors.net.members import Members
-from flurm import tls
+from flurm import preparing, tls
 from flurm.application import Application, StartFailed
 from flurm.cli.flurmd import _reader
 from flurm.cli.join import ensure_key
@@ -281,6 +281,27 @@ def test_a_controller_whose_join_port_is_taken_fails_before_it_seems_to_serve(tm
         application.before_clients = lambda: pytest.fail("clients were let in")
         with pytest.raises(StartFailed, match="cannot let nodes join"):
             application.start()
+
+
+@thorough_only
+def test_a_node_that_comes_before_the_tree_has_started_is_told_to_ask_again(tmp_path, monkeypatch):
+    (port,) = free_ports(1)
+    with running(tmp_path, join_port=port) as first:
+        token = JoinTokens(first.system).create(uses=1)
+    open_door, said = preparing.join_door_of, []
+
+    def asked_at_once(*given):
+        opened = open_door(*given)
+        with shaken_hands(opened.address) as node:
+            messages.send(node, messages.Join(token, "early", secrets.token_urlsafe(24)))
+            said.append(messages.receive(node, time.monotonic() + 30))
+        return opened
+
+    monkeypatch.setattr(preparing, "join_door_of", asked_at_once)
+    with running(tmp_path, join_port=port) as again:
+        answer = msgspec.json.decode(said[0], type=messages.Answer)
+        assert answer.again and not answer.munge_key
+        assert joins(again, token), "its only use is left"
 
 
 @thorough_only
