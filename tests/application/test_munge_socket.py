@@ -79,10 +79,12 @@ def munged(place: Path) -> Iterator[str]:
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )
-    wait_for(lambda: daemon.poll() is not None or answers(path))
-    yield path
-    daemon.terminate()
-    daemon.wait()
+    try:
+        wait_for(lambda: daemon.poll() is not None or answers(path))
+        yield path
+    finally:
+        daemon.terminate()
+        daemon.wait()
 
 
 def answers(path: str) -> bool:

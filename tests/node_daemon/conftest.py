@@ -44,6 +44,7 @@ class Cluster:
         self.node = Node(("127.0.0.1", self.port), self.signer)
         self.log = self.place / "flurmd.log"
         self.process: subprocess.Popen[bytes] | None = None
+        self._started: list[subprocess.Popen[bytes]] = []
         self.jobs: set[int] = set()
 
     def command(self, *more: str) -> list[str]:
@@ -70,6 +71,21 @@ class Cluster:
         self.await_ready()
 
     def await_ready(self) -> None:
+        """One that does not come up is ended here: a fixture that fails before its `yield` closes nothing."""
+        assert self.process is not None
+        self._started.append(self.process)
+        try:
+            self._await_answer()
+        except BaseException:
+            self._kill()
+            raise
+
+    def _kill(self) -> None:
+        for process in self._started:
+            process.kill()
+            process.wait()
+
+    def _await_answer(self) -> None:
         deadline_s = time.monotonic() + PATIENCE_S
         while True:
             try:
@@ -105,13 +121,16 @@ class Cluster:
         return path
 
     def close(self) -> None:
-        if self.process is None or self.process.poll() is not None:
-            self.start()
-        for job_id in self.jobs:
-            self.node.ask(MessageType.REQUEST_ABORT_JOB, kill(job_id))
-        self.stop()
-        self.controller.close()
-        shutil.rmtree(self.place)
+        try:
+            if self.process is None or self.process.poll() is not None:
+                self.start()
+            for job_id in self.jobs:
+                self.node.ask(MessageType.REQUEST_ABORT_JOB, kill(job_id))
+            self.stop()
+        finally:
+            self._kill()
+            self.controller.close()
+            shutil.rmtree(self.place)
 
 
 def free_port() -> int:

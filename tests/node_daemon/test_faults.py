@@ -236,6 +236,29 @@ def test_the_help_explains_what_a_stop_does_to_jobs(stopped_cluster):
     assert "leaves its jobs running" in done.stdout
 
 
+@thorough_only
+def test_a_daemon_that_does_not_come_up_in_time_is_not_left_behind(stopped_cluster, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("tests.node_daemon.conftest.PATIENCE_S", 0)
+        with pytest.raises(AssertionError):
+            stopped_cluster.start()
+    assert stopped_cluster.process.poll() is not None
+
+
+@thorough_only
+def test_a_daemon_that_does_not_end_in_time_is_not_left_behind(monkeypatch):
+    cluster = Cluster()
+    cluster.start()
+    cluster.process.send_signal(signal.SIGSTOP)
+    monkeypatch.setattr("tests.node_daemon.conftest.PATIENCE_S", 0)
+    try:
+        with pytest.raises(subprocess.TimeoutExpired):
+            cluster.close()
+        assert cluster.process.poll() is not None and not cluster.place.exists()
+    finally:
+        cluster.process.kill()
+
+
 def test_a_pid_file_names_the_process(cluster):
     assert int((cluster.place / "spool" / "flurmd.pid").read_text()) == cluster.process.pid
     os.kill(cluster.process.pid, 0)

@@ -1,5 +1,6 @@
 """Requests that are handed on to further nodes."""
 
+import contextlib
 import threading
 import time
 
@@ -26,12 +27,12 @@ def cluster_pair():
     second.share_key(first)
     second.name = "n2"
     ports = {"n1": first.port, "n2": second.port, "n3": free_port(), "n4": free_port()}
-    for cluster in (first, second):
-        declare(cluster, ports)
-        cluster.start()
-    yield first, second
-    first.close()
-    second.close()
+    with contextlib.ExitStack() as started:
+        for cluster in (first, second):
+            declare(cluster, ports)
+            cluster.start()
+            started.callback(cluster.close)
+        yield first, second
 
 
 def declare(cluster, ports):

@@ -232,11 +232,13 @@ def munged(tmp_path):
     command = [shutil.which("munged") or "/usr/sbin/munged", "-F", "-f", f"--key-file={key}", f"--socket={socket}"]
     process = subprocess.Popen([*command, *files], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     deadline = time.monotonic() + 10
-    while subprocess.run(["munge", "-S", socket, "-n"], capture_output=True).returncode:
-        assert time.monotonic() < deadline and process.poll() is None, "munged did not start"
-    yield socket
-    process.terminate()
-    process.wait(10)
+    try:
+        while subprocess.run(["munge", "-S", socket, "-n"], capture_output=True).returncode:
+            assert time.monotonic() < deadline and process.poll() is None, "munged did not start"
+        yield socket
+    finally:
+        process.terminate()
+        process.wait(10)
 
 
 @pytest.mark.slurm
