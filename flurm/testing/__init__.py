@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 __all__ = ["cluster"]
 
-_OF_ANOTHER_CLUSTER = ("FLURM_CONF", "SLURM_", "SBATCH_", "SRUN_", "SALLOC_", "SQUEUE_")
+OF_A_CLUSTER = ("FLURM_CONF", "SLURM_", "SBATCH_", "SRUN_", "SALLOC_", "SQUEUE_")
+"""So the variables begin that say which cluster is meant, and what is asked of it."""
 
 
 class Shape(TypedDict, total=False):
@@ -102,4 +103,4 @@ def chosen(config: Path) -> Iterator[Cluster]:
 
 
 def _without_others() -> Mapping[str, str]:
-    return {name: value for name, value in os.environ.items() if not name.startswith(_OF_ANOTHER_CLUSTER)}
+    return {name: value for name, value in os.environ.items() if not name.startswith(OF_A_CLUSTER)}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -41,6 +42,27 @@ def _flurm_config() -> Iterator[Callable[[dict[str, Any]], Path]]:
 
     with ExitStack() as ending:
         yield config_of
+
+
+@pytest.fixture(autouse=True)
+def _flurm_variables(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Leaves the variables that name a cluster as they were before a test with `flurm_cluster`.
+
+    A `monkeypatch` that was set up before that fixture ends after it, and puts the test cluster's values back. Being
+    used unasked, this one is set up before both.
+    """
+    if "flurm_cluster" not in request.fixturenames:
+        yield
+        return
+    before = _of_clusters()
+    yield
+    for name in _of_clusters():
+        del os.environ[name]
+    os.environ.update(before)
+
+
+def _of_clusters() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith(testing.OF_A_CLUSTER)}
 
 
 @pytest.fixture

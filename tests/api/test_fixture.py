@@ -48,3 +48,55 @@ def test_a_fixture_of_options_that_lacks_its_return_is_named(tmp_path):
     (tmp_path / "test_a.py").write_text("def test_usual(flurm_cluster): pass")
     said = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, text=True).stdout
     assert "flurm_cluster_options gives None, expected a dict" in said, said
+
+
+PATCHING = """
+import os, pytest
+
+def ours():
+    return {name: value for name, value in os.environ.items() if name.startswith(("SLURM_", "FLURM_CONF"))}
+
+BEFORE = ours()
+
+@pytest.fixture
+def patched(monkeypatch):
+    monkeypatch.setenv("SLURM_CONF", "of a fixture")
+
+@pytest.mark.parametrize("name", ["SLURM_CONF", "FLURM_CONF", "SLURM_JOB_ID"])
+class TestEach:
+    def test_first(self, monkeypatch, flurm_cluster, name):
+        monkeypatch.setenv(name, "of a test")
+
+    def test_last(self, flurm_cluster, monkeypatch, name):
+        monkeypatch.setenv(name, "of a test")
+
+    def test_by_a_fixture(self, patched, flurm_cluster, monkeypatch, name):
+        monkeypatch.delenv(name, raising=False)
+
+    def test_undone(self, monkeypatch, flurm_cluster, name):
+        monkeypatch.setenv(name, "of a test")
+        monkeypatch.undo()
+        assert os.environ["FLURM_CONF"] == "4.toml"
+
+def test_all_is_as_before():
+    assert ours() == BEFORE
+
+@pytest.fixture(scope="module")
+def lasting():
+    os.environ["SLURM_LASTING"] = "of the module"
+
+def test_beside_a_fixture_that_outlasts_it(monkeypatch, flurm_cluster, lasting):
+    pass
+
+def test_what_that_has_set_stays(lasting):
+    assert ours() == BEFORE | {"SLURM_LASTING": "of the module"}
+"""
+
+
+@thorough_only
+def test_a_variable_that_a_test_has_patched_is_afterwards_as_before_its_cluster(tmp_path):
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "test_a.py").write_text(PATCHING)
+    argv, variables = [sys.executable, "-m", "pytest"], {"SLURM_CONF": "of the site", "SLURM_JOB_ID": "77"}
+    said = subprocess.run(argv, cwd=tmp_path, env=variables, capture_output=True, text=True).stdout
+    assert " 15 passed in" in said, said
