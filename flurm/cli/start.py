@@ -15,7 +15,6 @@ from typing import Any
 
 import click
 
-from flurm import client_conf
 from flurm.cli.common import CONTROLLER_LOG, NotRunning, ask, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import config_option
@@ -26,6 +25,7 @@ from flurm.config import Config
 from flurm.config.nearby import CLIENT_CONF, CONTROL_SOCKET
 from flurm.node.daemon import LOG as NODE_LOG
 from flurm.storage import trusted_paths
+from flurm.storage.lock import starting
 
 READY_TIMEOUT_S = 600.0
 """A start syncs a dozen times, and reads all of the state."""
@@ -60,9 +60,13 @@ def command(config_path: Path | None) -> None:
     refuse_root_on_slurm_users_state(config)
     keep_files_from_others()
     log_path = Path(config.log_dir) / CONTROLLER_LOG
-    status = _up(config, _begun(config, config_path, log_path), log_path)
+    with starting(Path(config.state_dir)):
+        child = _begun(config, config_path, log_path)
+        from flurm import client_conf  # takes long to load, in which time `flurm stop` would know of no start
+
+        status = _up(config, child, log_path)
     if _serves(status):
-        _await_own_node(config)
+        _await_own_node(config, child)
         click.echo(f"FLURM serves cluster {status['cluster']} on {status['address']} (pid {status['pid']})")
     else:
         click.echo(f"{config.member_name} is up (pid {status['pid']}) and waits {what_for(status, config)}")
@@ -150,10 +154,7 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
     neither comes to be."""
     began_s, is_told = time.monotonic(), False
     while (passed_s := time.monotonic() - began_s) < READY_TIMEOUT_S:
-        if (ended := child.process.poll()) == 0:
-            raise click.ClickException("the controller was stopped while it started")
-        if ended is not None:
-            raise click.ClickException(f"the controller did not start: {child.last_words()}")
+        _check_runs(child)
         try:
             status: dict[str, Any] = ask(config, "/api/status", timeout_s=2.0)
         except NotRunning:
@@ -170,6 +171,14 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
     )
 
 
+def _check_runs(child: _Child) -> None:
+    """Raises ClickException where the controller has ended."""
+    if (ended := child.process.poll()) == 0:
+        raise click.ClickException("the controller was stopped while it started")
+    if ended is not None:
+        raise click.ClickException(f"the controller did not start: {child.last_words()}")
+
+
 def _end_without_a_socket(config: Config, child: _Child) -> None:
     """One that cannot have its control socket could be neither asked nor stopped. Raises ClickException then."""
     path = str(Path(config.state_dir) / CONTROL_SOCKET)
@@ -181,10 +190,11 @@ def _end_without_a_socket(config: Config, child: _Child) -> None:
             )
 
 
-def _await_own_node(config: Config) -> None:
-    """Until it has registered, a job would be told that its nodes are down."""
+def _await_own_node(config: Config, child: _Child) -> None:
+    """Until it has registered, a job would be told that its nodes are down. Raises ClickException."""
     deadline_s = time.monotonic() + NODE_S
     while time.monotonic() < deadline_s:
+        _check_runs(child)
         with contextlib.suppress(NotRunning):
             if not ask(config, "/api/status", timeout_s=2.0)["awaits_own_node"]:
                 return

@@ -1,7 +1,8 @@
 """The lock on a state directory: one process owns it, and whoever comes second is told which.
 
 The lock is the kernel's (flock on ``lock``, see ``owner_lock``), so it goes with its process, however that ends.
-What stands in the file is only there to be read: pid, host and start time of the owner.
+What stands in the file is only there to be read: pid, host and start time of the owner. A controller takes a
+second to get that far; meanwhile the command that starts it has ``starting``, which keeps nobody out.
 """
 
 from __future__ import annotations
@@ -10,17 +11,18 @@ import contextlib
 import json
 import os
 import socket
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
 from flurm.portable import processes
-from flurm.storage import owner_lock
+from flurm.storage import owner_lock, trusted_paths
 from flurm.storage.errors import StateDirHeld, from_os_error
 from flurm.storage.files import make_directory
 
-_LOCK = "lock"
+_LOCK, _STARTING = "lock", "starting"
 
 
 class StateDirLock:
@@ -73,9 +75,32 @@ def last_host(directory: Path) -> str | None:
 
 
 def holder_here(directory: Path) -> int | None:
-    """The process of this host that has the directory; None where there is none that this one may look at."""
-    pid = _holder(directory / _LOCK).get("pid")
-    return pid if isinstance(pid, int) and processes.has_open(pid, directory / _LOCK) else None
+    """The process of this host that has the directory, or starts one that is to; None where there is none that this
+    one may look at."""
+    for path in (directory / _LOCK, directory / _STARTING):
+        pid = _holder(path).get("pid")
+        if isinstance(pid, int) and processes.has_open(pid, path):
+            return pid
+    return None
+
+
+@contextlib.contextmanager
+def starting(directory: Path) -> Iterator[None]:
+    """Have `holder_here` name this process while it starts a controller. What is in the way is the controller's to
+    tell: nothing is raised."""
+    with contextlib.ExitStack() as held:
+        with contextlib.suppress(OSError):
+            os.close(trusted_paths.make_directory(directory))
+            fd = owner_lock.take(directory / _STARTING)
+            held.callback(os.close, fd)
+            held.callback(_remove, directory / _STARTING)
+            _sign(fd)
+        yield
+
+
+def _remove(path: Path) -> None:
+    with contextlib.suppress(OSError):
+        path.unlink()
 
 
 def _sign(fd: int) -> None:

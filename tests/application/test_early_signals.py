@@ -106,3 +106,35 @@ def test_flurm_stop_waits_for_a_controller_that_has_no_socket_yet(tmp_path, goes
             assert ("waiting" in first, rest, stop.returncode, daemon.wait(5)) == (True, "stopped\n", 0, 0)
         finally:
             daemon.terminate()
+
+
+STARTER = """
+import sys
+from flurm.cli import start
+from flurm.cli.main import main
+
+begin = start._begun
+start._begun = lambda *given: (print("begins", flush=True), input(), {goes_on})[2]
+sys.exit(main())
+"""
+
+
+@thorough_only
+@pytest.mark.parametrize("goes_on", ["begin(*given)", "sys.exit(1)", "start.os._exit(1)"])
+def test_flurm_stop_waits_for_a_flurm_start_whose_controller_has_no_lock_yet(tmp_path, goes_on):
+    path = str(write_config(tmp_path, embedded_node=True))
+    stopping = [sys.executable, "-m", "flurm.cli.main", "stop", "--config", path]
+    argv = [sys.executable, "-c", STARTER.format(goes_on=goes_on), "start", "--config", path]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    try:
+        with subprocess.Popen(argv, stdin=subprocess.PIPE, **pipes) as start:
+            assert start.stdout.readline() == "begins\n"
+            with subprocess.Popen(stopping, **pipes) as stop:
+                first = stop.stdout.readline()
+                print(file=start.stdin, flush=True)
+                rest = stop.stdout.read()
+            said = start.stdout.read()
+    finally:
+        again = subprocess.run(stopping, check=False, **pipes)
+    assert ("waiting" in first, rest, stop.returncode) == (True, "stopped\n", 0)
+    assert "no controller is running" in again.stdout and "takes no jobs yet" not in said
