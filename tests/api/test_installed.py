@@ -12,7 +12,7 @@ import pytest
 
 from flurm import nesting
 from tests.faults import test_upgrade
-from tests.faults.daemons import Daemons
+from tests.faults.daemons import RELEASE_S, Daemons
 from tests.ports import free_ports
 from tests.thorough import thorough_only
 from tests.upgrade.released import FIRST, TODAY
@@ -210,9 +210,9 @@ def test_a_controller_of_a_checkout_goes_to_a_wheel(built, tmp_path):
     explain.write_text(explain.read_text().replace("There is no job", "Nobody has"))
     with Daemons() as cluster:
         assert cluster.run("release", "make", "--version", "9", str(tmp_path)).returncode == 0
-        steps = cluster.evaluate(f"releases.plan({str(tmp_path)!r})")
+        steps = cluster.evaluate(f"releases.plan({str(tmp_path)!r})", RELEASE_S)
         assert [step["module"] for step in steps if step["do"] != "add"] == ["flurm.sched.explain"]
-        cluster.evaluate(f"releases.upgrade({str(tmp_path)!r})")
+        cluster.evaluate(f"releases.upgrade({str(tmp_path)!r})", RELEASE_S)
         assert test_upgrade.explained(cluster).startswith("Nobody has")
 
 

@@ -31,6 +31,8 @@ from protocol.versions import Version
 from tests.ports import free_ports
 
 PATIENCE_S = 30.0
+RELEASE_S = 4 * PATIENCE_S
+"""What reads whole releases takes long beside other tests."""
 ENDED = frozenset(range(JobState.COMPLETE, JobState.OOM + 1))
 BASE_STATE = 0xFF
 
@@ -143,8 +145,8 @@ class Daemons:
         self.close()
 
     def run(self, *words: str, timeout_s: float | None = None) -> subprocess.CompletedProcess[str]:
-        """Run a `flurm` command to its end; those that read whole releases take long beside other tests."""
-        timeout_s = timeout_s or PATIENCE_S * (4 if words[:1] in (("upgrade",), ("release",)) else 1)
+        """Run a `flurm` command to its end."""
+        timeout_s = timeout_s or (RELEASE_S if words[:1] in (("upgrade",), ("release",)) else PATIENCE_S)
         command = [sys.executable, "-m", "flurm.cli.main", *words]
         environment = {**os.environ, "FLURM_CONF": str(self.config)}
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=timeout_s, check=False)
@@ -219,17 +221,18 @@ class Daemons:
         """JSON from the HTTP application; on the control socket where it is `/control/...`."""
         return json.loads(self.fetch(path, method))
 
-    def evaluate(self, expression: str) -> Any:
-        """What an expression gives in the running controller."""
-        answer = json.loads(self.fetch("/control/eval", "POST", json.dumps({"source": expression, "json": True})))
+    def evaluate(self, expression: str, timeout_s: float = 10.0) -> Any:
+        """What an expression gives in the running controller, which stops it after `timeout_s`."""
+        asked = json.dumps({"source": expression, "json": True, "timeout_s": timeout_s})
+        answer = json.loads(self.fetch("/control/eval", "POST", asked, timeout_s + PATIENCE_S))
         assert answer["error"] is None, answer["error"]
         return answer["value"]
 
-    def fetch(self, path: str, method: str = "GET", body: str | None = None) -> str:
+    def fetch(self, path: str, method: str = "GET", body: str | None = None, timeout_s: float = PATIENCE_S) -> str:
         """The text that the HTTP application answers with."""
         connection: http.client.HTTPConnection
         if path.startswith("/control/"):
-            connection = Control(self.state_dir / "flurm.sock")
+            connection = Control(self.state_dir / "flurm.sock", timeout_s)
         else:
             connection = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=5)
         with contextlib.closing(connection):
@@ -279,13 +282,13 @@ class Daemons:
 class Control(http.client.HTTPConnection):
     """HTTP over the control socket."""
 
-    def __init__(self, path: Path) -> None:
-        super().__init__("localhost", timeout=PATIENCE_S)
+    def __init__(self, path: Path, timeout_s: float = PATIENCE_S) -> None:
+        super().__init__("localhost", timeout=timeout_s)
         self._path = path
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(PATIENCE_S)
+        self.sock.settimeout(self.timeout)
         self.sock.connect(str(self._path))
 
 

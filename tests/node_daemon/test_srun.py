@@ -209,10 +209,12 @@ def test_srun_hears_of_its_tasks_though_the_node_daemon_was_killed_meanwhile(slu
 
 @thorough_only
 def test_a_step_with_more_open_files_than_select_knows_is_labelled_and_cancelled(slurm):
-    step = "srun -O -N1 -n512 -l -o wide%t sh -c 'echo hi; exec sleep 100'; echo $?"
+    # srun gives a cancelled step KillWait and 2 s to end, which so many tasks do not always do on a busy machine
+    patient = "sed s/^KillWait=.*/KillWait=60/ /etc/slurm/slurm.conf > patient.conf; SLURM_CONF=$PWD/patient.conf"
+    step = f"{patient} srun -O -N1 -n512 -l -o wide%t sh -c 'echo hi; exec sleep 300'; echo $?"
     begun = "for n in $(seq 140); do [ $(cat wide* | grep -c hi) = 512 ] && break; sleep 0.5; done"
     cancel = "scancel $(squeue -h -s -o %i | grep '[.]0')"
     slurm.await_idle()
     line = f"touch wide0; ({step}) & {begun}; {cancel}; wait; grep -c CANCELLED wide0; rm wide*"
-    done = slurm.client(line, user="alice", timeout_s=100)
+    done = slurm.client(line, user="alice", timeout_s=180)
     assert done.stdout == "137\n1\n" and "tasks 0-511: Killed" in done.stderr, done.stderr
