@@ -32,6 +32,8 @@ UNSAID = re.compile(
 )
 """Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for;
 whether the hashes of two slurm.conf agree, which ours does not reckon."""
+SAID_LATER = re.compile(r"salloc: Nodes \S+ are ready for job\n")
+"""22.05 says it only after a wait; ours always, as later releases do (tests/steps/test_awaited_lines.py)."""
 LATER = ",ExcNodes:"
 """A column that 22.05 complains of and ours shows, as later releases do (test_newer_options.py)."""
 LATER_AMONG_OTHERS = " %S %i "
@@ -64,7 +66,8 @@ def compared(step: Step) -> Step:
         return replace(step, stdout="", stderr="", exit=0)
     if LATER_AMONG_OTHERS in step.command:
         return replace(step, stdout=re.sub("%i|RESERVATION", "", step.stdout), stderr="")
-    return replace(step, stdout=UNSAID.sub("", step.stdout), stderr=UNSAID.sub("", step.stderr))
+    stdout, stderr = (UNSAID.sub("", SAID_LATER.sub("", each)) for each in (step.stdout, step.stderr))
+    return replace(step, stdout=stdout, stderr=stderr)
 
 
 def why_not() -> str | None:

@@ -70,10 +70,11 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             jobs, asked, inbox, voice, number(options, "immediate", voice),
             lambda job_id: voice.tell(f"Pending job allocation {job_id}"),
         )  # fmt: skip
+        voice.tell(f"Granted job allocation {got[0].job_id}")
+        allocation.await_nodes(got, asked, inbox, voice, voice.tell)
     except Refused as error:
         voice.complain(error.message)
         raise voice.failure(f"Job submit/allocate failed: {error}") from error
-    voice.tell(f"Granted job allocation {got[0].job_id}")
     if "bell" in options and "no_bell" not in options and sys.stdout.isatty():
         print("\a", end="", flush=True)
     if "no_shell" in options:

@@ -118,10 +118,11 @@ class _Srun:
                 self._jobs, self._controller, self._inbox, self._voice, self._patience_s,
                 lambda job_id: self._heir.leave(step_id(job_id)),
             )  # fmt: skip
+            self._heir.leave(step_id(job_id := got[0].job_id))
+            allocation.await_nodes(got, self._controller, self._inbox, self._voice, self._voice.tell_more)
         except Refused as error:
             self._voice.complain(error.message)
             raise self._voice.failure(f"Unable to allocate resources: {error}") from error
-        self._heir.leave(step_id(job_id := got[0].job_id))
         wait_status = 1 << 8
         try:
             wait_status = self._run(got, job_id)
@@ -144,7 +145,8 @@ class _Srun:
             own = got[part.group]
             asked.append(step.request_for(job, own, part.options, self._voice))
             programs.append(launch.program_of(part.command, part.options, asked[-1].num_tasks, self._voice))
-            self._voice.tell_more(f"jobid {own.job_id}: nodes({own.node_cnt}):`{own.node_list}'")
+            cpus = ",".join(f"{n}(x{times})" for n, times in zip(own.cpus_per_node, own.cpu_count_reps, strict=True))
+            self._voice.tell_more(f"jobid {own.job_id}: nodes({own.node_cnt}):`{own.node_list}', cpu counts: {cpus}")
         nodes = Nodes(self._controller, [name for part in self._parts for name in expand(got[part.group].node_list)])
         if any(job.oom_kill_step == 1 for job in self._jobs) and nodes.version < Version.V24_11:
             raise self._voice.failure("--oom-kill-step needs nodes with flurmd, or with slurmd 24.11 or newer")

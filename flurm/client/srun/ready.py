@@ -7,6 +7,7 @@ import subprocess
 
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
+from flurm.client.jobs import ranges
 from flurm.client.sbcast.command import Copy
 from flurm.client.srun import launch
 from flurm.client.srun.files import Share, inputs_of, streams_of
@@ -62,7 +63,8 @@ class Ready:
         request.cpu_bind_type = with_usual_binding(wish, request.cpu_bind_type)
         self._tasks = [each.global_task_ids for each in request.node_tasks]
         for name, tasks in zip(expand(request.complete_nodelist), self._tasks, strict=True):
-            voice.tell_more(f"launching StepId={name_of(own)} on host {name}, {len(tasks)} tasks: {[*tasks]}")
+            which = f"[{ranges(tasks)}]" if tasks[1:] else ranges(tasks)
+            voice.tell_more(f"launching StepId={name_of(own)} on host {name}, {len(tasks)} tasks: {which}")
 
     def around(self, which: str) -> None:
         """Run --prolog or --epilog here, else the site's, with the tasks' command line."""

@@ -171,6 +171,8 @@ class Watch:
         part.ended |= dict.fromkeys(tasks, status)
         if status:
             self._voice.complain(f"{part.node_of[tasks[0]]}: {_named(tasks)}: {ends.in_words(status)}")
+        else:
+            self._voice.tell_more(f"{part.node_of[tasks[0]]}: {_named(tasks)}: Completed")
         if status and self._manners.kills_on_bad_exit and not self._is_ending:
             self._is_ending = True
             self._tell_of_end()
@@ -181,6 +183,7 @@ class Watch:
     def _launched(self, part: Tasks, node: str) -> None:
         """A kill that has come to a node before the launch has found nothing there."""
         part.unlaunched.discard(node)
+        self._voice.tell_more(f"Node {node}, {len(part.on[node])} tasks started")
         if self._leave_at_s is not None and not any(each.unlaunched for each in self._parts):
             self._kill()
 

@@ -21,7 +21,18 @@ from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
 from protocol.errno import Errno, errno_text
 
-__all__ = ["AWAY_S", "ENDING", "confirm", "cpus_of", "give_back", "look_up", "obtain", "parts_of", "variables_of"]
+__all__ = [
+    "AWAY_S",
+    "ENDING",
+    "await_nodes",
+    "confirm",
+    "cpus_of",
+    "give_back",
+    "look_up",
+    "obtain",
+    "parts_of",
+    "variables_of",
+]
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 LOOK_AGAIN_S = 10.0
@@ -39,8 +50,8 @@ def obtain(
     patience_s: int | None,
     waits: Callable[[int], None],
 ) -> list[wire.Allocation]:
-    """Ask for a job of these parts and wait until its nodes are ready, for so long at most; `waits` is told its id
-    where it has to.
+    """Ask for a job of these parts and wait until it is granted, for so long at most; `waits` is told its id where it
+    has to.
 
     Raises Refused, and CommandError at a signal: then there is no job any more.
     """
@@ -63,13 +74,31 @@ def obtain(
             got = _granted(got.job_id, controller, inbox, voice, time.monotonic() + (patience_s or float("inf")))
             voice.tell(f"job {got.job_id} has been allocated resources")
         _follow(got, controller)
-        parts = parts_of(got.job_id, controller) if jobs[1:] else [got]
-        while not all(_is_ready(each.job_id, controller) for each in parts):
-            _wait(got.job_id, inbox, voice, time.monotonic() + 0.2)
+        return parts_of(got.job_id, controller) if jobs[1:] else [got]
     except (Refused, CommandError):
         give_back(got.job_id, NO_VAL, controller, voice)
         raise
-    return parts
+
+
+def await_nodes(
+    parts: Sequence[wire.Allocation], controller: Controller, inbox: Inbox, voice: Voice, tell: Callable[[str], None]
+) -> None:
+    """Wait until the nodes of a job that was granted have booted and run their prolog. Raises as `obtain` does.
+
+    Programs read from what goes to `tell` which nodes they have, and wait for it.
+    """
+    job_id, has_waited = parts[0].job_id, False
+    try:
+        while not all(_is_ready(each.job_id, controller) for each in parts):
+            if not has_waited:
+                tell("Waiting for resource configuration")
+            has_waited = True
+            _wait(job_id, inbox, voice, time.monotonic() + 0.2)
+    except (Refused, CommandError):
+        give_back(job_id, NO_VAL, controller, voice)
+        raise
+    for each in parts:
+        tell(f"Nodes {each.node_list} are ready for job")
 
 
 def look_up(job_id: int, controller: Controller) -> wire.Allocation:

@@ -1,0 +1,50 @@
+"""What programs wait to hear from FLURM's own salloc and srun, to learn their node: the lines of Slurm 24.11."""
+
+import pytest
+
+from tests.slurm.flurm_cluster import PROGRAMS, FlurmCluster
+from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
+
+pytestmark = [pytest.mark.slurm, thorough_only]
+
+
+@pytest.mark.parametrize(
+    ("options", "nodes"), [("-N2 true", ["n[1-2]"]), ("-w n2 --no-shell", ["n2"]), ("-w n2 : -w n1 true", ["n2", "n1"])]
+)
+def test_salloc_names_the_nodes_that_are_ready(site, options, nodes):
+    said = site.does(f"flurm salloc {options} 2>&1 | sed -n '/Granted/,$p' | grep ready")
+    assert said.splitlines() == [f"salloc: Nodes {each} are ready for job" for each in nodes]
+
+
+def test_nothing_is_said_to_who_has_not_asked(site):
+    assert site.does("flurm salloc -Q flurm srun true 2>&1; flurm srun true 2>&1") == ""
+
+
+def test_srun_tells_who_asks_where_its_tasks_start_and_end(site):
+    said = site.does(
+        "flurm srun -v -N2 -n3 -m cyclic sleep 0.5 2>&1 | sed -E '1,/end of/d; s/(jobid |Id=)[0-9]+/\\1J/'"
+    )
+    assert sorted(line for line in said.splitlines() if not line.startswith("srun: n1:")) == [  # its two may end apart
+        "srun: Node n1, 2 tasks started",
+        "srun: Node n2, 1 tasks started",
+        "srun: Nodes n[1-2] are ready for job",
+        "srun: jobid J: nodes(2):`n[1-2]', cpu counts: 2(x1),1(x1)",
+        "srun: launching StepId=J.0 on host n1, 2 tasks: [0,2]",
+        "srun: launching StepId=J.0 on host n2, 1 tasks: 1",
+        "srun: n2: task 1: Completed",
+    ]
+
+
+def test_salloc_tells_its_job_while_the_prolog_still_runs():
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    with FlurmCluster("22.05", ("PrologFlags=Alloc", "Prolog=/mnt/prolog")) as cluster:
+        prolog = "#!/bin/sh\nuntil grep -q Waiting /mnt/root/said; do sleep 0.05; done\n"
+        cluster.sandbox.write("/mnt/prolog", prolog, mode=0o755)
+        salloc = f"FLURM_CONF=/mnt/cluster/flurm.toml timeout 10 {PROGRAMS}/flurm salloc -w n1 --no-shell"
+        assert cluster.client(f"{salloc} 2> said; sed 's/ [0-9]*$//' said").stdout.splitlines() == [
+            "salloc: Granted job allocation",
+            "salloc: Waiting for resource configuration",
+            "salloc: Nodes n1 are ready for job",
+        ]
