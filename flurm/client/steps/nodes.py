@@ -27,6 +27,8 @@ FEW = 16
 """The controller is asked about so many one by one; for more it lists all nodes."""
 NEWEST = Version.V24_11
 """The newest release whose node daemons these commands were tried with; the next three speak it too."""
+_FAIL_A_JOB = (MessageType.REQUEST_LAUNCH_TASKS, MessageType.REQUEST_FILE_BCAST)
+"""Where these do not get through. So they wait MessageTimeout for a daemon that is being started again."""
 
 
 class Nodes:
@@ -67,6 +69,7 @@ class Nodes:
     def ask(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | Refused:
         """A node's answer, or why there is none; one that is too busy is asked again."""
         controller = self._controller
+        listens_by_s = time.monotonic() + controller.timeout_s
         until_s = time.monotonic() + (timeout_s := timeout_s or controller.timeout_s)
         while True:
             try:
@@ -75,8 +78,12 @@ class Nodes:
                     address, msg_type, record, version=self.version, signer=controller.signer,
                     timeout_s=timeout_s, connect_s=controller.timeout_s,
                 ).body  # fmt: skip
-            except (rpc.Unreachable, ProtocolError, Refused):
-                return Refused(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
+            except (rpc.Unreachable, ProtocolError, Refused) as error:
+                may_come = isinstance(error, rpc.NobodyListens) and time.monotonic() < listens_by_s
+                if not (may_come and msg_type in _FAIL_A_JOB):
+                    return Refused(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
+                time.sleep(0.1)
+                continue
             number = Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0)
             if number != Errno.ESLURMD_TOO_MANY_RPCS or time.monotonic() > until_s:
                 return Refused(number, getattr(body, "err_msg", None)) if number or body is None else body
