@@ -1,6 +1,7 @@
 """Which cluster a user's commands mean: the one that a file names, else the nearest one on this machine.
 
     $FLURM_CONF, else /etc/flurm/flurm.toml where it says which cluster; $FLURM_CONF may name a slurm.conf too
+    in a job that runs on a cluster of this user's, that one: its node has set $SLURM_CONF
     the cluster in this user's own state directory, unless it was stopped
     the slurm.conf that $SLURM_CONF names
     the cluster of this machine, which root has started, unless it was stopped
@@ -195,7 +196,7 @@ def _slurm_conf(state_dir: str) -> Path | None:
     own, machines = f"{state_dir}/{CLIENT_CONF}", f"{MACHINE_STATE}/{CLIENT_CONF}"
     others = [named] if named else [STANDARD_FILE, SENT_FILE, machines]
     is_lost = state_dir != MACHINE_STATE and _hangs(state_dir, others)
-    if not is_lost and is_started(state_dir):
+    if not is_lost and is_started(state_dir) and not (named and _is_of_own_job(named)):
         found = [own]
     elif named:
         if not os.access(named, os.R_OK):
@@ -213,6 +214,15 @@ def _slurm_conf(state_dir: str) -> Path | None:
     if readable is None and STANDARD_FILE in found:
         _check_is_absent(STANDARD_FILE)
     return readable
+
+
+def _is_of_own_job(slurm_conf: str) -> bool:
+    """Whether a node has named this file, of a state that is the user's. In a job of a site he may start a cluster, and
+    then means that."""
+    try:
+        return "SLURMD_NODENAME" in os.environ and Path(slurm_conf).with_name("raft").stat().st_uid == os.geteuid()
+    except (OSError, ValueError):
+        return False
 
 
 def _check_is_absent(path: str) -> None:

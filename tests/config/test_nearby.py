@@ -197,6 +197,26 @@ def test_a_start_that_failed_keeps_nobody_from_the_sites_cluster(hanging_home, l
         assert load_nearest().cluster_name == meant
 
 
+@pytest.mark.parametrize(
+    ("variable", "is_own_state", "meant"),
+    [("SLURMD_NODENAME", True, "site"), ("SLURMD_NODENAME", False, "own"), ("SLURM_JOB_ID", True, "own")],
+    ids=["a job of his second cluster", "a job of a site", "the shell of salloc"],
+)
+def test_a_node_of_a_users_second_cluster_leads_commands_there(
+    hanging_home, monkeypatch, variable, is_own_state, meant
+):
+    own, answers = hanging_home
+    answers.set()
+    (own / CONTROL_SOCKET).touch()
+    if is_own_state:
+        (own.parent / "raft").mkdir()
+    monkeypatch.setattr(nearby, "HOME_PATIENCE_S", 60)
+    monkeypatch.delenv("SLURMD_NODENAME", raising=False)
+    monkeypatch.setenv("SLURM_CONF", str(own.parent / "slurm.conf"))
+    monkeypatch.setenv(variable, "1")
+    assert load_nearest().cluster_name == meant
+
+
 def test_a_home_that_hangs_keeps_nobody_from_the_sites_cluster(hanging_home, capsys):
     own, answers = hanging_home
     assert load_nearest().cluster_name == "site"

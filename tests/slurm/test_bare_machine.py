@@ -83,7 +83,24 @@ def test_commands_in_a_job_mean_the_cluster_that_runs_it():
         for submit in (batch, f"SBATCH_EXPORT=NONE {batch}", step, f"{FLURM} run"):
             assert clusters_meant(f"FLURM_CONF=b.toml {submit}", "cd /") == ["second"] * 2, submit
         assert clusters_meant(f"FLURM_CONF=b.toml {FLURM} salloc -Q {step}", "cd /") == ["second"] * 2
+        for options in ("--export=ALL,FLURM_CONF", "--export-file=/dev/null"):
+            assert clusters_meant(f"FLURM_CONF=b.toml {FLURM} sbatch -QW {options} --wrap", "cd /") == ["second"] * 2
+        assert clusters_meant("SLURM_CONF=$PWD/b/slurm.conf sbatch -QW --wrap", "cd /") == ["second"] * 2
         succeeded(machine.run(f"{FLURM} stop && {FLURM} stop --config b.toml", "alice", timeout_s=60))
+
+
+@thorough_only
+def test_a_step_that_has_waited_for_flurm_start_runs():
+    with bare_machine("22.05") as machine:
+        machine.open_to_others(Path(FLURM), Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
+        script = f"touch runs; until [ -e stopped ]; do sleep 0.1; done; {FLURM} srun echo launched"
+        lines = [
+            f"{FLURM} start; {FLURM} sbatch -o out --wrap '{script}'; until [ -e runs ]; do sleep 0.1; done",
+            f"{FLURM} stop; touch stopped; until grep -q retrying out; do sleep 0.1; done",
+            f"{FLURM} start; {FLURM} wait 1; {FLURM} stop",
+        ]
+        succeeded(machine.run("\n".join(lines), "alice", timeout_s=120))
+        assert machine.read("/mnt/alice/out").endswith("launched\n")
 
 
 def test_what_root_serves_tells_who_asks():

@@ -15,7 +15,15 @@ from pathlib import Path
 
 from flurm.client.errors import CommandError
 
-__all__ = ["asked_variables", "exported", "for_another_job", "from_file", "own_variables", "without_tasks"]
+__all__ = [
+    "asked_variables",
+    "exported",
+    "for_another_job",
+    "from_file",
+    "naming_the_cluster",
+    "own_variables",
+    "without_tasks",
+]
 
 _LIMITS = ("CPU", "FSIZE", "DATA", "STACK", "CORE", "RSS", "NPROC", "NOFILE", "MEMLOCK", "AS")
 _UNLIMITED = (1 << 64) - 1
@@ -57,14 +65,13 @@ def without_tasks(environment: Mapping[str, str]) -> dict[str, str]:
 
 def exported(environment: Mapping[str, str], export: str | None) -> dict[str, str]:
     """The caller's variables that the job gets; `NAME=value` sets one, and a comma in quotes is part of it. Slurm's
-    own always come along, and so does FLURM_CONF, with its whole path: the job's commands mean the same cluster."""
+    own always come along, and so does what `naming_the_cluster` gives."""
+    environment = {**environment, **(naming := naming_the_cluster(environment))}
     words = _WORD.findall("ALL" if export is None else export)
     if "ALL" in [word.upper() for word in words]:
         chosen = dict(environment)
     else:
-        chosen = {name: value for name, value in environment.items() if name.startswith("SLURM_")}
-    if named := environment.get("FLURM_CONF"):
-        chosen["FLURM_CONF"] = os.path.abspath(named)  # noqa: PTH100
+        chosen = {name: value for name, value in environment.items() if name.startswith("SLURM_")} | naming
     for word in words:
         name, equals, value = word.partition("=")
         if equals:
@@ -72,6 +79,12 @@ def exported(environment: Mapping[str, str], export: str | None) -> dict[str, st
         elif name in environment:
             chosen[name] = environment[name]
     return chosen
+
+
+def naming_the_cluster(environment: Mapping[str, str]) -> dict[str, str]:
+    """The caller's FLURM_CONF, with its whole path: the job's commands are to mean the same cluster."""
+    named = environment.get("FLURM_CONF")
+    return {"FLURM_CONF": os.path.abspath(named)} if named else {}  # noqa: PTH100
 
 
 def from_file(where: str) -> dict[str, str]:

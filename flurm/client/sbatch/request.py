@@ -11,7 +11,7 @@ from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.reading import sbatch_complains
 from flurm.client.job_fields.row import Options
-from flurm.client.sbatch.environment import exported, for_another_job, from_file, own_variables
+from flurm.client.sbatch.environment import exported, for_another_job, from_file, naming_the_cluster, own_variables
 from protocol.constants import SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription
 
@@ -62,7 +62,7 @@ def describe(
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
     told = dict(each.split("=", 1) for each in job.environment if each)
     if (file := options.get("export_file")) is not None:
-        theirs = from_file(file) if options.get("export") != "NONE" else {}
+        theirs = naming_the_cluster(callers) | (from_file(file) if options.get("export") != "NONE" else {})
     else:
         theirs = exported(for_another_job(callers) if script.text else callers, options.get("export"))
     variables = theirs | own_variables(options, job.name or "", tasks) | told
