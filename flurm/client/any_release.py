@@ -151,8 +151,7 @@ class AnyRelease(Controller):
                 needs = f"what is asked for needs a controller of Slurm {release_name(spoken)} or newer"
                 raise Refused(Errno.ESLURM_NOT_SUPPORTED, needs) from error
             if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
-                why = "it has another key, or the clocks differ"
-                error.message = f"the cluster takes no credential made with {self._made_with}: {why}"
+                error.message = f"the cluster {self._takes_none()}"
                 if self._tells_of_the_key:
                     super()._tell_of_the_key(address or self.addresses[0])
             raise

@@ -21,7 +21,7 @@ from flurm.client.errors import STANDBY, CommandError, NotSetUp, Refused
 from flurm.config import Config, ConfigError
 from flurm.config.nearby import load_nearest
 from flurm.net.rpc import NotConnected, Unreachable, send
-from protocol.auth import FrameSigner, Signer
+from protocol.auth import FrameSigner, JwtSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
 from protocol.errors import EncodeError, ProtocolError
@@ -142,8 +142,14 @@ class Controller:
         """What the error number does not say: whose credentials were refused."""
         if self._made_with is not None:
             where = "{}:{}".format(*address)
-            why = "the cluster there has another key, or the clocks differ"
-            print(f"error: {where} takes no credential made with {self._made_with}: {why}", file=sys.stderr)
+            print(f"error: {where} {self._takes_none()}", file=sys.stderr)
+
+    def _takes_none(self) -> str:
+        """What a cluster does that refuses these credentials, and why it may."""
+        why = "the cluster there has another key, or the clocks differ"
+        if isinstance(self.signer, JwtSigner):
+            why = "it has expired, or is not for this cluster; unset it, or get another"
+        return f"takes no credential made with {self._made_with}: {why}"
 
     def fetch(
         self, expected: type[_R], msg_type: MessageType, record: Record | None = None, version: int = VERSION

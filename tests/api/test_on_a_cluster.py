@@ -125,6 +125,18 @@ def test_who_has_another_key_is_told_so(cluster, tmp_path):
         flurm.Cluster("flurm.toml").jobs()
 
 
+@thorough_only
+def test_whose_token_is_refused_is_told_that_it_may_have_expired(cluster, monkeypatch):
+    scontrol = [sys.executable, "-m", "flurm.cli.main", "scontrol"]
+    token = subprocess.check_output([*scontrol, "token", "lifespan=1"], text=True)
+    monkeypatch.setenv(*token.strip().split("=", 1))
+    time.sleep(2.1)
+    with pytest.raises(flurm.Refused, match="SLURM_JWT: it has expired"):
+        flurm.jobs()
+    said = subprocess.run([*scontrol, "show", "jobs"], capture_output=True, text=True, check=False).stderr
+    assert "SLURM_JWT: it has expired" in said
+
+
 def test_many_calls_share_few_jobs_and_leave_nothing(cluster):
     assert flurm.map(lambda x, y: x + y, range(500), range(500), max_workers=1, name="many") == list(range(0, 1000, 2))
     assert len(flurm.jobs(state="all", name="many")) == 1
