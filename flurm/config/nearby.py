@@ -1,8 +1,7 @@
 """Which cluster a user's commands mean: the one that a file names, else the nearest one on this machine.
 
     $FLURM_CONF, else /etc/flurm/flurm.toml where it says which cluster; $FLURM_CONF may name a slurm.conf too
-    in a job that runs on a cluster of this user's, that one: its node has set $SLURM_CONF
-    the cluster in this user's own state directory, unless it was stopped
+    the cluster in this user's own state directory, unless it was stopped; in a job of another, only if that started it
     the slurm.conf that $SLURM_CONF names
     the cluster of this machine, which root has started, unless it was stopped
     the slurm.conf that Slurm's own commands find; for who has a state of his own, that
@@ -35,6 +34,7 @@ __all__ = [
     "CLIENT_CONF",
     "CONTROL_SOCKET",
     "SENT_FILE",
+    "STARTED_IN",
     "USERS_SOCKET",
     "is_others",
     "is_slurm_conf",
@@ -57,6 +57,8 @@ USERS_SOCKET = "rest.sock"
 """Beside it: what `http_port` serves, to every user of the machine in his own name."""
 SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
+STARTED_IN = "# Started in job {}.\n"
+"""The last line of `CLIENT_CONF`, where the controller runs in a job of another cluster."""
 HOME_PATIENCE_S = 3.0
 _WHICH = attrgetter("slurm_conf", "cluster_name", "controllers", "slurmctld_host", "slurmctld_port", "nodes")
 """What says which cluster a flurm.toml is of. One that only adds to a site's slurm.conf, `http_port` say, has none."""
@@ -196,7 +198,7 @@ def _slurm_conf(state_dir: str) -> Path | None:
     own, machines = f"{state_dir}/{CLIENT_CONF}", f"{MACHINE_STATE}/{CLIENT_CONF}"
     others = [named] if named else [STANDARD_FILE, SENT_FILE, machines]
     is_lost = state_dir != MACHINE_STATE and _hangs(state_dir, others)
-    if not is_lost and is_started(state_dir) and not (named and _is_of_own_job(named)):
+    if not is_lost and is_started(state_dir) and not _is_in_anothers_job(state_dir):
         found = [own]
     elif named:
         if not os.access(named, os.R_OK):
@@ -216,13 +218,16 @@ def _slurm_conf(state_dir: str) -> Path | None:
     return readable
 
 
-def _is_of_own_job(slurm_conf: str) -> bool:
-    """Whether a node has named this file, of a state that is the user's. In a job of a site he may start a cluster, and
-    then means that."""
-    try:
-        return "SLURMD_NODENAME" in os.environ and Path(slurm_conf).with_name("raft").stat().st_uid == os.geteuid()
-    except (OSError, ValueError):
+def _is_in_anothers_job(state_dir: str) -> bool:
+    """Whether this runs in a job that may be of another cluster than the user's own, and has not started that."""
+    has_other = os.environ.get("SLURM_CONF") or is_started(MACHINE_STATE)
+    if not os.environ.get("SLURMD_NODENAME") or not has_other or state_dir == MACHINE_STATE:
         return False
+    try:
+        left = Path(state_dir, CLIENT_CONF).read_text(errors="replace")
+    except OSError:
+        return False
+    return STARTED_IN.format(os.environ.get("SLURM_JOB_ID")) not in left
 
 
 def _check_is_absent(path: str) -> None:

@@ -198,22 +198,22 @@ def test_a_start_that_failed_keeps_nobody_from_the_sites_cluster(hanging_home, l
 
 
 @pytest.mark.parametrize(
-    ("variable", "is_own_state", "meant"),
-    [("SLURMD_NODENAME", True, "site"), ("SLURMD_NODENAME", False, "own"), ("SLURM_JOB_ID", True, "own")],
-    ids=["a job of his second cluster", "a job of a site", "the shell of salloc"],
+    ("is_on_a_node", "started_in", "meant"),
+    [(True, None, "site"), (True, "71", "site"), (True, "7", "own"), (False, None, "own")],
+    ids=["started elsewhere", "started in another job", "started in this job", "the shell of salloc"],
 )
-def test_a_node_of_a_users_second_cluster_leads_commands_there(
-    hanging_home, monkeypatch, variable, is_own_state, meant
+def test_in_a_job_of_another_cluster_a_users_own_is_meant_only_where_the_job_has_started_it(
+    hanging_home, monkeypatch, is_on_a_node, started_in, meant
 ):
     own, answers = hanging_home
     answers.set()
     (own / CONTROL_SOCKET).touch()
-    if is_own_state:
-        (own.parent / "raft").mkdir()
+    with (own / "slurm.conf").open("a") as file:
+        file.write("\n" + nearby.STARTED_IN.format(started_in) if started_in else "")
     monkeypatch.setattr(nearby, "HOME_PATIENCE_S", 60)
-    monkeypatch.delenv("SLURMD_NODENAME", raising=False)
     monkeypatch.setenv("SLURM_CONF", str(own.parent / "slurm.conf"))
-    monkeypatch.setenv(variable, "1")
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    monkeypatch.setenv("SLURMD_NODENAME", "n1" * is_on_a_node)
     assert load_nearest().cluster_name == meant
 
 

@@ -86,7 +86,9 @@ def test_commands_in_a_job_mean_the_cluster_that_runs_it():
         for options in ("--export=ALL,FLURM_CONF", "--export-file=/dev/null"):
             assert clusters_meant(f"FLURM_CONF=b.toml {FLURM} sbatch -QW {options} --wrap", "cd /") == ["second"] * 2
         assert clusters_meant("SLURM_CONF=$PWD/b/slurm.conf sbatch -QW --wrap", "cd /") == ["second"] * 2
-        succeeded(machine.run(f"{FLURM} stop && {FLURM} stop --config b.toml", "alice", timeout_s=60))
+        anew = f"unset FLURM_CONF; {FLURM} stop; {FLURM} start"  # the job's own, which Slurm's commands do not know
+        assert clusters_meant(f"FLURM_CONF=b.toml {batch}", anew) == ["cluster", "second"]
+        succeeded(machine.run(f"{FLURM} stop; {FLURM} stop --config b.toml", "alice", timeout_s=60))
 
 
 @thorough_only
