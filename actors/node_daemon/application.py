@@ -52,6 +52,8 @@ CONNECTIONS = 512
 """Clients that may be silent at once: fewer where that would leave too few descriptors for everything else."""
 PATIENCE_S = 5.0
 """How long the way down waits for requests that further nodes still work on."""
+ANSWERS_S = 1.0
+"""And for the last callers. Later ones are refused, and call again; one that is taken and dropped cannot know to."""
 POLL_S = 0.05
 REPORTS_S = 2.0
 """How long the way down waits for a controller to hear of the last prolog or epilog."""
@@ -175,8 +177,9 @@ class NodeDaemon:
         self._stop.set()
         if self.system is not None:
             _await_programs(self.system)
-            self.system.env.launching.wait(PATIENCE_S)
             self.system.env.lingering.wait(PATIENCE_S)
+            self.system.env.listener.leave(ANSWERS_S)
+            self.system.env.launching.wait(PATIENCE_S)
             self.system.env.ordering.wait(PATIENCE_S)
             self.system.stop()
         if self.listener is not None:

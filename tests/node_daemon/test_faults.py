@@ -262,3 +262,12 @@ def test_a_daemon_that_does_not_end_in_time_is_not_left_behind(monkeypatch):
 def test_a_pid_file_names_the_process(cluster):
     assert int((cluster.place / "spool" / "flurmd.pid").read_text()) == cluster.process.pid
     os.kill(cluster.process.pid, 0)
+
+
+@thorough_only
+def test_a_daemon_that_stops_answers_every_caller_until_it_refuses_them(cluster):
+    """srun sends a launch again only where nobody has taken it."""
+    cluster.process.terminate()
+    with pytest.raises(rpc.NobodyListens):
+        while True:
+            cluster.node.ask(MessageType.REQUEST_PING)
