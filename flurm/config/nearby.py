@@ -3,7 +3,7 @@
     $FLURM_CONF, else /etc/flurm/flurm.toml where it says which cluster; $FLURM_CONF may name a slurm.conf too
     the cluster in this user's own state directory, unless it was stopped; in a job of another, only if that started it
     the slurm.conf that $SLURM_CONF names
-    the cluster of this machine, which root has started, unless it was stopped
+    the cluster of this machine, which root has started, unless it was stopped; in its jobs even then
     the slurm.conf that Slurm's own commands find; for who has a state of his own, that
 
 A controller that was killed counts as running: nobody's jobs go elsewhere while it is started again. Every controller
@@ -39,6 +39,7 @@ __all__ = [
     "is_others",
     "is_slurm_conf",
     "is_started",
+    "job_around",
     "load_controllers",
     "load_nearest",
     "load_this_hosts",
@@ -63,6 +64,8 @@ HOME_PATIENCE_S = 3.0
 _WHICH = attrgetter("slurm_conf", "cluster_name", "controllers", "slurmctld_host", "slurmctld_port", "nodes")
 """What says which cluster a flurm.toml is of. One that only adds to a site's slurm.conf, `http_port` say, has none."""
 _NAME = re.compile(r"^ClusterName=(.+)$", re.M)
+_ANY_NAME = re.compile(r'^\s*ClusterName\s*=\s*"?([^\s#"]+)', re.I | re.M)
+"""In a file that people have written; `_NAME` is for the one that a controller leaves."""
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
 
 
@@ -128,6 +131,13 @@ def starter_of(config: Config) -> str:
         if config.slurm_conf is not None and load(config.source, role=Role.COMMAND).slurm_conf is None:
             return "slurmctld"
     return "flurm start"
+
+
+def job_around() -> str | None:
+    """The id of the job that this runs in, on a node or in the shell of salloc; not one set by hand."""
+    job = os.environ.get("SLURM_JOB_ID") or os.environ.get("SLURM_JOBID", "")
+    is_given = os.environ.get("SLURMD_NODENAME") or os.environ.get("SLURM_CLUSTER_NAME")
+    return job if is_given and job.isdecimal() else None
 
 
 def is_others() -> bool:
@@ -206,7 +216,7 @@ def _slurm_conf(state_dir: str) -> Path | None:
                 "expected a slurm.conf that you may read", file="environment", key="SLURM_CONF", value=named
             )
         found = [named]
-    elif is_started(MACHINE_STATE):
+    elif _machines_counts():
         found = [machines]
     elif not is_lost and _is_in_use(state_dir):
         found = [own]
@@ -219,15 +229,39 @@ def _slurm_conf(state_dir: str) -> Path | None:
 
 
 def _is_in_anothers_job(state_dir: str) -> bool:
-    """Whether this runs in a job that may be of another cluster than the user's own, and has not started that."""
-    has_other = os.environ.get("SLURM_CONF") or is_started(MACHINE_STATE)
-    if not os.environ.get("SLURMD_NODENAME") or not has_other or state_dir == MACHINE_STATE:
+    """Whether this runs in a job that may be of another cluster than the user's own, and has not started that.
+
+    A login shell in a job of his own may have set SLURM_CONF anew: then the names of the clusters tell.
+    """
+    if (job := job_around()) is None or state_dir == MACHINE_STATE:
         return False
+    other = os.environ.get("SLURM_CONF") or (_machines_counts() and f"{MACHINE_STATE}/{CLIENT_CONF}")
+    if not other or not (own := _text_of(f"{state_dir}/{CLIENT_CONF}")) or STARTED_IN.format(job) in own:
+        return False
+    return _name_in(own) != _jobs_cluster() or _name_in(_text_of(other)) in (_jobs_cluster(), None)
+
+
+def _machines_counts() -> bool:
+    """Whether root's cluster runs, or this is a job of it: those go on while it is stopped."""
+    if is_started(MACHINE_STATE):
+        return True
+    return job_around() is not None and _name_in(_text_of(f"{MACHINE_STATE}/{CLIENT_CONF}")) == _jobs_cluster()
+
+
+def _jobs_cluster() -> str:
+    return os.environ.get("SLURM_CLUSTER_NAME", "").lower()
+
+
+def _text_of(path: str) -> str:
     try:
-        left = Path(state_dir, CLIENT_CONF).read_text(errors="replace")
+        return Path(path).read_text(errors="replace")
     except OSError:
-        return False
-    return STARTED_IN.format(os.environ.get("SLURM_JOB_ID")) not in left
+        return ""
+
+
+def _name_in(slurm_conf: str) -> str | None:
+    found = _ANY_NAME.search(slurm_conf)
+    return found[1].lower() if found else None
 
 
 def _check_is_absent(path: str) -> None:

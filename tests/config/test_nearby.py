@@ -197,13 +197,29 @@ def test_a_start_that_failed_keeps_nobody_from_the_sites_cluster(hanging_home, l
         assert load_nearest().cluster_name == meant
 
 
+IN_SALLOC = "SLURM_JOB_ID=7 SLURM_JOBID=7 SLURM_CLUSTER_NAME=site"
+ON_A_NODE = f"{IN_SALLOC} SLURMD_NODENAME=n1"
+
+
 @pytest.mark.parametrize(
-    ("is_on_a_node", "started_in", "meant"),
-    [(True, None, "site"), (True, "71", "site"), (True, "7", "own"), (False, None, "own")],
-    ids=["started elsewhere", "started in another job", "started in this job", "the shell of salloc"],
+    ("variables", "started_in", "meant"),
+    [
+        pytest.param(ON_A_NODE, None, "site", id="started elsewhere"),
+        pytest.param(ON_A_NODE, "71", "site", id="started in another job"),
+        pytest.param(ON_A_NODE, "7", "own", id="started in this job"),
+        pytest.param(f"{ON_A_NODE} SLURM_JOB_ID=", "7", "own", id="there, with SLURM_JOB_ID unset"),
+        pytest.param(f"{ON_A_NODE} SLURM_JOB_ID=", None, "site", id="elsewhere, with SLURM_JOB_ID unset"),
+        pytest.param(IN_SALLOC, None, "site", id="the shell of salloc"),
+        pytest.param(IN_SALLOC, "7", "own", id="started in that shell"),
+        pytest.param("SLURM_JOB_ID=7", None, "own", id="a job named by hand"),
+        pytest.param("SLURMD_NODENAME=n1", None, "own", id="a job that has unset SLURM_*"),
+        pytest.param(
+            f"{ON_A_NODE} SLURM_CLUSTER_NAME=own", None, "own", id="his own job, whose profile names the site"
+        ),
+    ],
 )
 def test_in_a_job_of_another_cluster_a_users_own_is_meant_only_where_the_job_has_started_it(
-    hanging_home, monkeypatch, is_on_a_node, started_in, meant
+    hanging_home, monkeypatch, variables, started_in, meant
 ):
     own, answers = hanging_home
     answers.set()
@@ -212,8 +228,26 @@ def test_in_a_job_of_another_cluster_a_users_own_is_meant_only_where_the_job_has
         file.write("\n" + nearby.STARTED_IN.format(started_in) if started_in else "")
     monkeypatch.setattr(nearby, "HOME_PATIENCE_S", 60)
     monkeypatch.setenv("SLURM_CONF", str(own.parent / "slurm.conf"))
+    for each in ON_A_NODE.split():
+        monkeypatch.delenv(each.partition("=")[0], raising=False)
+    for each in variables.split():
+        monkeypatch.setenv(*each.split("="))
+    assert load_nearest().cluster_name == meant
+
+
+@pytest.mark.parametrize("runs_his_own", [True, False])
+@pytest.mark.parametrize("meant", ["site", "own"])
+def test_a_job_of_the_machines_cluster_stays_with_it_while_that_is_stopped(
+    hanging_home, monkeypatch, runs_his_own, meant
+):
+    own, answers = hanging_home
+    answers.set()
+    if runs_his_own:
+        (own / CONTROL_SOCKET).touch()
+    monkeypatch.setattr(nearby, "HOME_PATIENCE_S", 60)
+    monkeypatch.setattr(nearby, "MACHINE_STATE", str(own.parent))
     monkeypatch.setenv("SLURM_JOB_ID", "7")
-    monkeypatch.setenv("SLURMD_NODENAME", "n1" * is_on_a_node)
+    monkeypatch.setenv("SLURM_CLUSTER_NAME", meant)
     assert load_nearest().cluster_name == meant
 
 
