@@ -15,8 +15,9 @@ import structlog
 
 from flurm.config import Config, render_slurm_conf
 from flurm.config.drop_in import STANDARD_FILE
+from flurm.config.in_jobs import started_in
 from flurm.config.load import STANDARD_FILES
-from flurm.config.nearby import CLIENT_CONF, SENT_FILE, STARTED_IN, job_around
+from flurm.config.nearby import CLIENT_CONF, SENT_FILE
 from flurm.storage import trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
@@ -29,7 +30,7 @@ log = structlog.get_logger(__name__)
 def write(config: Config) -> None:
     """Say how this cluster is reached. Raises nothing: the cluster works without it."""
     path = Path(config.state_dir) / CLIENT_CONF
-    text = render_slurm_conf(config) + (STARTED_IN.format(job) if (job := job_around()) else "")
+    text = render_slurm_conf(config) + started_in()
     try:
         write_atomically(path, [text.encode()], 0o644, sync_name=False)
     except StorageError as error:

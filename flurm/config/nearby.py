@@ -23,6 +23,7 @@ from pathlib import Path
 
 from flurm.config.drop_in import STANDARD_FILE, is_controller_here, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
+from flurm.config.in_jobs import has_started, is_in_a_job, is_jobs_cluster
 from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.munge_key import OWN_KEY
 from flurm.config.own_names import nodes_here
@@ -34,12 +35,10 @@ __all__ = [
     "CLIENT_CONF",
     "CONTROL_SOCKET",
     "SENT_FILE",
-    "STARTED_IN",
     "USERS_SOCKET",
     "is_others",
     "is_slurm_conf",
     "is_started",
-    "job_around",
     "load_controllers",
     "load_nearest",
     "load_this_hosts",
@@ -58,14 +57,10 @@ USERS_SOCKET = "rest.sock"
 """Beside it: what `http_port` serves, to every user of the machine in his own name."""
 SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
-STARTED_IN = "# Started in job {}.\n"
-"""The last line of `CLIENT_CONF`, where the controller runs in a job of another cluster."""
 HOME_PATIENCE_S = 3.0
 _WHICH = attrgetter("slurm_conf", "cluster_name", "controllers", "slurmctld_host", "slurmctld_port", "nodes")
 """What says which cluster a flurm.toml is of. One that only adds to a site's slurm.conf, `http_port` say, has none."""
 _NAME = re.compile(r"^ClusterName=(.+)$", re.M)
-_ANY_NAME = re.compile(r'^\s*ClusterName\s*=\s*"?([^\s#"]+)', re.I | re.M)
-"""In a file that people have written; `_NAME` is for the one that a controller leaves."""
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
 
 
@@ -131,13 +126,6 @@ def starter_of(config: Config) -> str:
         if config.slurm_conf is not None and load(config.source, role=Role.COMMAND).slurm_conf is None:
             return "slurmctld"
     return "flurm start"
-
-
-def job_around() -> str | None:
-    """The id of the job that this runs in, on a node or in the shell of salloc; not one set by hand."""
-    job = os.environ.get("SLURM_JOB_ID") or os.environ.get("SLURM_JOBID", "")
-    is_given = os.environ.get("SLURMD_NODENAME") or os.environ.get("SLURM_CLUSTER_NAME")
-    return job if is_given and job.isdecimal() else None
 
 
 def is_others() -> bool:
@@ -233,35 +221,18 @@ def _is_in_anothers_job(state_dir: str) -> bool:
 
     A login shell in a job of his own may have set SLURM_CONF anew: then the names of the clusters tell.
     """
-    if (job := job_around()) is None or state_dir == MACHINE_STATE:
+    if not is_in_a_job() or state_dir == MACHINE_STATE:
         return False
+    own = f"{state_dir}/{CLIENT_CONF}"
     other = os.environ.get("SLURM_CONF") or (_machines_counts() and f"{MACHINE_STATE}/{CLIENT_CONF}")
-    if not other or not (own := _text_of(f"{state_dir}/{CLIENT_CONF}")) or STARTED_IN.format(job) in own:
+    if not other or not os.access(own, os.R_OK) or has_started(own):
         return False
-    return _name_in(own) != _jobs_cluster() or _name_in(_text_of(other)) in (_jobs_cluster(), None)
+    return not is_jobs_cluster(own) or is_jobs_cluster(other) is not False
 
 
 def _machines_counts() -> bool:
     """Whether root's cluster runs, or this is a job of it: those go on while it is stopped."""
-    if is_started(MACHINE_STATE):
-        return True
-    return job_around() is not None and _name_in(_text_of(f"{MACHINE_STATE}/{CLIENT_CONF}")) == _jobs_cluster()
-
-
-def _jobs_cluster() -> str:
-    return os.environ.get("SLURM_CLUSTER_NAME", "").lower()
-
-
-def _text_of(path: str) -> str:
-    try:
-        return Path(path).read_text(errors="replace")
-    except OSError:
-        return ""
-
-
-def _name_in(slurm_conf: str) -> str | None:
-    found = _ANY_NAME.search(slurm_conf)
-    return found[1].lower() if found else None
+    return is_started(MACHINE_STATE) or (is_in_a_job() and bool(is_jobs_cluster(f"{MACHINE_STATE}/{CLIENT_CONF}")))
 
 
 def _check_is_absent(path: str) -> None:

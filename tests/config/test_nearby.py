@@ -225,7 +225,7 @@ def test_in_a_job_of_another_cluster_a_users_own_is_meant_only_where_the_job_has
     answers.set()
     (own / CONTROL_SOCKET).touch()
     with (own / "slurm.conf").open("a") as file:
-        file.write("\n" + nearby.STARTED_IN.format(started_in) if started_in else "")
+        file.write(f"\n# Started in job {started_in}.\n" if started_in else "")
     monkeypatch.setattr(nearby, "HOME_PATIENCE_S", 60)
     monkeypatch.setenv("SLURM_CONF", str(own.parent / "slurm.conf"))
     for each in ON_A_NODE.split():
