@@ -15,11 +15,13 @@ from flurm.client.errors import CommandError
 from flurm.client.main import run
 from flurm.client.options import UsageError, parse
 from flurm.client.sbatch.directives import from_script
-from flurm.client.sbatch.options import OPTIONS
+from flurm.client.sbatch.options import OPTIONS, from_environment
+from flurm.client.sbcast.command import OPTIONS as SBCAST
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.update_partition import partition_change
 from flurm.client.sinfo.groups import node_cpus
 from flurm.client.squeue.command import OPTIONS as SQUEUE
+from flurm.client.srun.options import in_force
 from flurm.rest.kinds import PAST
 from protocol.auth import MungeKey, Signer
 from protocol.constants import INFINITE, MessageType, NodeState, NodeStateFlag
@@ -30,6 +32,24 @@ def test_the_first_operand_ends_the_options_of_sbatch():
     given, operands = parse("sbatch", OPTIONS, ["-n2", "--job-name", "x", "job.sh", "-n", "9"], operands_end=True)
     assert given == [("ntasks", "2"), ("job_name", "x")]
     assert operands == ["job.sh", "-n", "9"]
+
+
+@pytest.mark.parametrize(
+    ("value", "is_on"),
+    [
+        *((each, True) for each in ("", "1", "10", "yes")),
+        *((each, False) for each in ("0", "00", "no", "False", "off")),
+    ],
+)
+def test_a_variable_that_says_no_does_not_turn_its_switch_on(value: str, is_on: bool):
+    assert bool(from_environment({"SBATCH_WAIT": value})) == is_on
+    assert ("exact" in in_force([], {"SLURM_EXACT": value})) == is_on
+
+
+def test_some_variables_count_whatever_they_say_as_in_slurm():
+    assert "overlap" in in_force([], {"SLURM_OVERLAP": "0"})
+    assert from_environment({"SBCAST_FORCE": "0"}, SBCAST) == [("force", "0")]
+    assert in_force([], {"SLURM_KILL_BAD_EXIT": "0"})["kill_on_bad_exit"] == "0"
 
 
 def test_long_options_may_be_shortened_while_they_are_unique():

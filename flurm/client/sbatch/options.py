@@ -6,6 +6,7 @@ in the table of job fields.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations
 
@@ -26,6 +27,9 @@ _HANDED_ON = {
     "mcs_label", "mem", "nice", "no_kill", "open_mode", "output", "prefer", "priority", "profile", "qos",
     "reboot", "reservation", "signal", "time", "time_min", "wait_all_nodes", "wckey", *_OF_REQUEUE,
 }  # fmt: skip
+_NO = re.compile(r"0+|n|no|f|false|off", re.IGNORECASE)
+_ON_WHERE_SET = {"SBCAST_FORCE", "SBCAST_PRESERVE", "SLURM_OVERLAP"}
+"""Slurm does not look at what these say."""
 _OF_SBATCH = (
     takes("export", variable="SBATCH_EXPORT"),
     takes("export_file"),
@@ -51,11 +55,12 @@ OPTIONS = tuple(sorted((*(field.option for field in JOB_FIELDS if field.option),
 
 
 def from_environment(environment: Mapping[str, str], options: Sequence[Option] = OPTIONS) -> Given:
-    """The options that variables stand for. An empty one counts where the option needs no argument."""
+    """The options that variables stand for. An empty one counts where the option needs no argument; one that says no
+    leaves a switch off."""
     found: Given = [(SWITCH_WAIT, environment["SBATCH_WAIT4SWITCH"])] if environment.get("SBATCH_WAIT4SWITCH") else []
     for option in options:
         set_ = next((name for name in option.variable.split() if name in environment), None)
-        if set_ and (environment[set_] or option.argument is not Argument.REQUIRED):
+        if set_ and _counts(set_, environment[set_], option.argument):
             found.append((option.dest, environment[set_] or None))
     return found
 
@@ -98,6 +103,12 @@ def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | 
     if len(asked) < 2 or typed.keys() & {*_OF_MEMORY}:
         return None
     return f"Warning: {' and '.join(asked)} exclude each other: only {asked[0]} counts"
+
+
+def _counts(variable: str, value: str, argument: Argument) -> bool:
+    if argument is Argument.NONE:
+        return variable in _ON_WHERE_SET or not _NO.fullmatch(value)
+    return bool(value) or argument is Argument.OPTIONAL
 
 
 def _added(name: str, earlier: str, later: str) -> str:
