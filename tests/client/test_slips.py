@@ -76,6 +76,23 @@ def test_a_users_jobs_of_a_name_are_not_everybodys():
     assert (update.job_id_str, update.user_id) == ("8", JobDescription().user_id)
 
 
+@pytest.mark.parametrize(
+    ("name", "rest"),
+    [
+        ("PartitionName=new", "nodes=n1 maxtime=5"),
+        ("ReservationName=r", "start=2037-05-08 duration=5 users=root"),
+        ("reservation", "start=2037-05-08 duration=5 users=root"),
+    ],
+)
+def test_what_is_to_be_created_need_not_be_named_first(name: str, rest: str):
+    assert sent(f"scontrol create {rest} {name}") == sent(f"scontrol create {name} {rest}") != []
+
+
+def test_a_reservation_in_a_partition_is_no_partition():
+    [wish] = sent("scontrol create start=2037-05-08 ReservationName=r PartitionName=long duration=5 users=root")
+    assert (wish.name, wish.partition) == ("r", "long")
+
+
 def test_a_partition_is_created_and_deleted():
     assert sent("scontrol create partition=new nodes=n1") == [PartitionUpdate(name="new", nodes="n1")]
     assert (

@@ -36,6 +36,7 @@ _UPDATES = {
 
 def create(words: list[str], controller: Callable[[], Controller]) -> int:
     """A partition, a reservation, or nodes, whose words go to the controller as one line."""
+    words = _named_first(words)
     if words and _PARTITION.is_meant(words[0].partition("=")[0]):
         named, *pairs = pairs_of(words)
         if not pairs:
@@ -119,3 +120,11 @@ def _told(error: Refused, failure: str) -> CommandError:
     """The controller's own words, where it has any, come first."""
     said = f"scontrol: error: {error.message}\n" if error.message else ""
     return CommandError(f"{said}{failure}: {error}")
+
+
+def _named_first(words: list[str]) -> list[str]:
+    """The first word that names a partition or a reservation says what is to be made, wherever it stands."""
+    for place, word in enumerate(words):
+        if any(kind.is_meant(word.partition("=")[0]) for kind in (_PARTITION, _RESERVATION)):
+            return [word, *words[:place], *words[place + 1 :]]
+    return words
