@@ -82,7 +82,8 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
 
     Raises CommandError, UsageError.
     """
-    weaker = gathered(from_script(script.text, script.name)) | dict(from_environment(os.environ, OPTIONS))
+    written = from_script(script.text, script.name, dict(from_environment(os.environ)))
+    weaker = gathered(written) | dict(from_environment(os.environ, OPTIONS))
     if odd := next((name for name in _OF_SBATCH_ALONE if name in weaker), None):
         raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is for sbatch alone")
     options = with_hostfiles(settled(weaker, gathered(given)), "sbatch")

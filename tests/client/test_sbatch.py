@@ -13,6 +13,7 @@ from flurm.client.errors import CommandError, Refused
 from flurm.client.sbatch import command as sbatch
 from flurm.client.sbatch.request import Script, describe
 from flurm.client.scancel import command as scancel
+from flurm.client.submitting import described
 from flurm.client.texts import moment
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL, JobFlag, MessageType
@@ -272,3 +273,17 @@ def test_an_empty_time_is_not_midnight(option):
 def test_a_job_cannot_begin_after_its_deadline():
     with pytest.raises(CommandError, match="--begin is later than --deadline"):
         describe({"begin": "now+1hour", "deadline": "now+20minutes"}, SCRIPT, "sbatch", 1e9)
+
+
+@pytest.mark.parametrize("line", ["#PBS -N other", "#BSUB -J other"])
+@pytest.mark.parametrize(
+    ("where", "name"), [("nowhere", "other"), ("typed", "job.sh"), ("variable", "job.sh"), ("script", "job.sh")]
+)
+def test_lines_for_other_systems_are_ignored_wherever_that_is_asked_for(line, where, name, tmp_path, monkeypatch):
+    text = f"#!/bin/sh\n{line}\n" + "#SBATCH --ignore-pbs\n" * (where == "script")
+    (path := tmp_path / "job.sh").write_text(text)
+    monkeypatch.setenv("SBATCH_IGNORE_PBS", str(int(where == "variable")))
+    controller, is_typed = Submissions(), where == "typed"
+    sbatch.run([*["--ignore-pbs"] * is_typed, str(path)], lambda: controller)
+    assert controller.kept[0].name == name
+    assert is_typed or described(SCRIPT._replace(text=text), [], "", controller).name == name

@@ -60,7 +60,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     script = _script(typed, operands)
     every = _options_by_part(script, parts)
     if plugins.present() is not plugins.NONE:
-        written = [each for text in parts_of(script.text) for each in from_script(text, script.name)]
+        written = [each for text in parts_of(script.text) for each in from_script(text, script.name, every[0])]
         plugins.present().settle(written + in_order)
     options = {name: value for part in every[::-1] for name, value in part.items()}
     Voice("sbatch", is_verbose="verbose" in options).tell_options(options)
@@ -82,8 +82,10 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list[Options]:
     """Those of each part of a heterogeneous job; any other job is one part."""
     found: list[Options] = []
+    variables = dict(from_environment(os.environ))
+    beside = set(variables).union(*typed)
     for text, own in zip_longest(parts_of(script.text), typed):
-        told = gathered(from_script(text or "", script.name)) | dict(from_environment(os.environ))
+        told = gathered(from_script(text or "", script.name, beside)) | variables
         Voice("sbatch").tell(memory_left_out(told, own or {}))
         kept = handed_on(found[-1], told | (own or {})) if found else {}
         found.append(with_hostfiles(settled(kept | told, own or {}), "sbatch", os.environ.get(VARIABLE)))

@@ -7,7 +7,7 @@ a word processor has long dashes and curly quotes, and half of what was meant wo
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from flurm.client import plugins
 from flurm.client.errors import CommandError
@@ -24,16 +24,17 @@ _PIECE = re.compile(
 _ESCAPED = re.compile(r"\\(.)")
 
 
-def from_script(script: str, name: str = "-") -> Given:
-    """The options that a script gives; `name` is what it is called in complaints. Raises CommandError, UsageError."""
+def from_script(script: str, name: str = "-", beside: Container[str] = ()) -> Given:
+    """The options that a script gives; `name` is what it is called in complaints, `beside` has the options that were
+    given in other ways. Raises CommandError, UsageError."""
     given: Given = []
     for words in _directives(script, "#SBATCH", name):
         found, strays = parse("sbatch", OPTIONS + plugins.present().options, words)
         if strays:
             raise CommandError(f"sbatch: error: Invalid directive found in batch script: {strays[0]}", 255)
         given += found
-    for mark, read in OTHERS.items():
-        if mark != "#PBS" or "ignore_pbs" not in dict(given):
+    if "ignore_pbs" not in beside and "ignore_pbs" not in dict(given):
+        for mark, read in OTHERS.items():
             for words in _directives(script, mark, name):
                 given += read(words)
     return given

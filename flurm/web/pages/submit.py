@@ -108,7 +108,7 @@ def described(form: Form, asker: Asker, now_s: int) -> JobDescription:
     if strays:
         raise CommandError(f"“{strays[0]}” is no option")
     typed = [(name, _at_home(value, home) if value and name in PATHS else value) for name, value in typed]
-    options = settled(gathered(from_script(text, "the script")), gathered(typed))
+    options = settled(gathered(from_script(text, "the script", dict(typed))), gathered(typed))
     if refused := [name for name in NOT_FROM_HERE if name in options]:
         raise CommandError(f"--{refused[0].replace('_', '-')} is for sbatch in a shell, and cannot be had from here")
     folder = _at_home(options.get("chdir") or "~", home)
