@@ -16,7 +16,6 @@ DAILY = {
     "rights-24.11-embedded-sqlite",
     "history-24.11-flurmdbd-postgresql",
     "jobs-22.05-embedded-sqlite-flurm-flurmd",
-    "enforced-24.11-flurmdbd-sqlite-slurmctld-slurmd",
 }
 
 

@@ -182,6 +182,7 @@ def test_wrong_usage_is_exit_status_2():
     assert flurm("no-such-command").returncode == 2
 
 
+@thorough_only
 def test_every_command_has_help():
     listed = flurm("--help").stdout
     for command in ("start", "foreground", "stop", "status", "tree", "client-config"):

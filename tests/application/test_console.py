@@ -41,6 +41,7 @@ def evaluated(config: Path, expression: str) -> str:
     return done.stdout
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("documented", "expected"),
     [

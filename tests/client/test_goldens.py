@@ -1,6 +1,6 @@
 """FLURM's commands print for a real slurmctld what Slurm's print: the stories of tests/slurm, typed with ours.
 
-The default run plays a few of them, each kind of answer once; `make thorough` plays all (ten minutes).
+The default run plays a few of them; `make thorough` plays all (ten minutes).
 """
 
 from __future__ import annotations
@@ -44,8 +44,6 @@ IN_THE_DEFAULT_RUN = {
     "alloc-salloc",
     "refusal-bad_partition",
     "sbatch-wrap_runs_and_writes_its_output",
-    "scontrol-ping",
-    "scontrol-show_node",
     "squeue-default_and_long",
 }
 CASES = [

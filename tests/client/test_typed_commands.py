@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from tests.client.typed import Printed, Reader, lines_of, read
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 EACH_TIME = 60
 FIRST = "the first release took it, and what was written for that works"
@@ -171,6 +171,7 @@ def tried(reader: Reader, line: str) -> str:
     return told
 
 
+@thorough_only
 @pytest.mark.slurm
 @pytest.mark.skipif(shutil.which("squeue") is None, reason="squeue is not installed")
 @pytest.mark.parametrize("program", DIFFERENT)

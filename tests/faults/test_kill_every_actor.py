@@ -13,7 +13,7 @@ import pytest
 from tests.faults import tree
 from tests.faults.daemons import Daemons
 from tests.faults.load import Load
-from tests.thorough import thorough_only
+from tests.thorough import THOROUGH, thorough_only
 
 HANDLERS = 8
 EVERY_S = 1.0
@@ -98,6 +98,10 @@ class Killer:
             return None
 
 
+EVERY = 1 if THOROUGH else 4
+"""The everyday run kills every fourth."""
+
+
 @pytest.mark.parametrize("how", ["kill", pytest.param("crash", marks=thorough_only)])
 def test_every_actor_dies_in_turn_and_no_acknowledged_job_is_lost_or_run_twice(how):
     with Daemons() as cluster:
@@ -106,7 +110,7 @@ def test_every_actor_dies_in_turn_and_no_acknowledged_job_is_lost_or_run_twice(h
         load.start()
         try:
             assert killer.kill_a_handler() == set()
-            for victim in VICTIMS:
+            for victim in [*VICTIMS][::EVERY]:
                 assert killer.kill(victim) == tree.restarted(victim), f"after the death of {victim}"
                 restarts.killed(victim)
             shown = Tree(json.loads(cluster.run("tree", "--json").stdout))
@@ -115,7 +119,7 @@ def test_every_actor_dies_in_turn_and_no_acknowledged_job_is_lost_or_run_twice(h
             load.stop()
         assert {name: row["restarts"] for name, row in shown.rows.items()} == restarts.count
         assert shown_restarts(text) == restarts.count
-        assert len(load.acknowledged) > 100
+        assert len(load.acknowledged) > 100 // EVERY
         load.check()
         assert cluster.ask_http("/health")["status"] == "healthy"
 

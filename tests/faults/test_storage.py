@@ -118,6 +118,7 @@ def limited_room() -> Iterator[Room]:
         yield LimitedRoom(cluster)
 
 
+@thorough_only
 @pytest.mark.parametrize("make_room", [tmpfs_room, pytest.param(limited_room, marks=thorough_only)])
 def test_a_full_disk_refuses_submissions_loses_nothing_and_is_over_when_there_is_room(make_room):
     with make_room() as room:

@@ -32,6 +32,7 @@ def test_a_job_survives_the_daemon_and_the_next_one_reports_its_real_exit_status
     assert cluster.output(7) == "on\n"
 
 
+@thorough_only
 def test_a_job_that_ended_while_the_daemon_was_away_is_reported_before_its_epilog(cluster):
     up, go, over = (cluster.fifo(name) for name in ("up", "go", "over"))
     cluster.launch(7, "echo ready > up; cat go; echo bye > over; exit 9")
@@ -119,6 +120,7 @@ def test_what_was_not_acknowledged_is_sent_again_after_a_restart(cluster):
     assert cluster.ended(7).job_rc == 5 << 8
 
 
+@thorough_only
 def test_a_report_is_repeated_until_the_controller_takes_it(cluster):
     refusals = [1, 2, 3]
 
@@ -133,6 +135,7 @@ def test_a_report_is_repeated_until_the_controller_takes_it(cluster):
     assert [cluster.ended(7).job_rc for _ in range(4)] == [5 << 8] * 4
 
 
+@thorough_only
 def test_another_controller_is_asked_when_the_first_is_gone():
     cluster = Cluster()
     second = FakeController(cluster.signer)
@@ -191,10 +194,12 @@ def test_somebody_else_may_ping_but_not_launch(cluster):
     assert stranger.code(MessageType.REQUEST_TERMINATE_JOB, kill(7)) == Errno.ESLURM_USER_ID_MISSING
 
 
+@thorough_only
 def test_an_unknown_request_gets_the_number_that_slurmd_gives(cluster):
     assert cluster.node.code(MessageType.REQUEST_CONTROL) == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
 
 
+@thorough_only
 def test_the_daemon_shows_its_status(cluster):
     status = cluster.node.ask(MessageType.REQUEST_DAEMON_STATUS).body
     assert isinstance(status, SlurmdStatus)
@@ -259,6 +264,7 @@ def test_a_daemon_that_does_not_end_in_time_is_not_left_behind(monkeypatch):
         cluster.process.kill()
 
 
+@thorough_only
 def test_a_pid_file_names_the_process(cluster):
     assert int((cluster.place / "spool" / "flurmd.pid").read_text()) == cluster.process.pid
     os.kill(cluster.process.pid, 0)

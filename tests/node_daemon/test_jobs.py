@@ -84,6 +84,7 @@ def test_a_requeued_job_runs_again(cluster):
     assert cluster.ended(7).job_rc == 2 << 8
 
 
+@thorough_only
 def test_a_launch_that_is_not_younger_than_the_end_of_the_job_is_refused(cluster):
     cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7, ago_s=-60))
     assert cluster.launch(7, "echo ran > proof") == Errno.ESLURMD_CREDENTIAL_REVOKED
@@ -194,6 +195,7 @@ def test_a_message_of_any_length_keeps_no_job_from_its_end(cluster):
     assert cluster.output(7).startswith(f"slurmstepd: error: {'x' * LONGEST_NOTICE}\n")
 
 
+@thorough_only
 def test_a_suspended_job_goes_on_when_it_is_resumed(cluster):
     begun(cluster, 7, WAITING)
     assert cluster.node.code(MessageType.REQUEST_SUSPEND_INT, SuspendStep(job_id=7, op=0)) == 0
@@ -203,10 +205,12 @@ def test_a_suspended_job_goes_on_when_it_is_resumed(cluster):
     assert cluster.ended(7).job_rc == 7 << 8
 
 
+@thorough_only
 def test_a_job_for_another_node_is_refused(cluster):
     assert cluster.launch(7, "true", nodes="n2") == Errno.ESLURMD_INVALID_JOB_CREDENTIAL
 
 
+@thorough_only
 def test_the_usage_of_a_running_job_can_be_asked_for(cluster):
     begun(cluster, 7, WAITING)
     stat = cluster.node.ask(MessageType.REQUEST_JOB_STEP_STAT, whole(7, BATCH_STEP)).body

@@ -22,6 +22,9 @@ from protocol.messages.steps import StepPids
 from tests.node_daemon.conftest import USER as OWNER
 from tests.node_daemon.conftest import Cluster, free_port
 from tests.node_daemon.controller import BATCH_STEP, kill, whole
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 USER = 4711
 BATCH_STEP_OF_7 = whole(7, BATCH_STEP)

@@ -21,6 +21,8 @@ from tests.node_daemon.controller import launch
 from tests.node_daemon.srun import Srun, step_of
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 ASKED, BATCH = MessageType.REQUEST_JOB_ALLOCATION_INFO, MessageType.REQUEST_BATCH_JOB_LAUNCH
 REFUSED = "late launch not begun"
 
@@ -63,7 +65,6 @@ def is_refused(cluster):
     return REFUSED in cluster.log.read_text() and not list(cluster.place.glob("spool/job*"))
 
 
-@thorough_only
 @pytest.mark.parametrize("word", ["n2", Errno.ESLURM_JOB_PENDING])
 def test_a_launch_that_its_sender_has_given_up_is_not_begun_without_a_yes(cluster, word):
     says(cluster, word)
@@ -72,7 +73,6 @@ def test_a_launch_that_its_sender_has_given_up_is_not_begun_without_a_yes(cluste
     assert is_refused(cluster)
 
 
-@thorough_only
 @pytest.mark.parametrize("nodes", ["n1", "n2"])
 def test_a_launch_of_a_controller_that_restarts_waits_for_its_word(cluster, nodes):
     says(cluster, Errno.ESLURM_IN_STANDBY_MODE)
@@ -94,7 +94,6 @@ def test_a_script_that_runs_elsewhere_is_not_refused_aloud_for_slurmctld_would_e
     assert is_refused(cluster)
 
 
-@thorough_only
 def test_with_one_it_is_for_slurmctld_would_not_send_it_again(cluster):
     says(cluster, "n[1-2]")
     with hanging(cluster):
@@ -102,7 +101,6 @@ def test_with_one_it_is_for_slurmctld_would_not_send_it_again(cluster):
     assert cluster.ended(7).job_rc == 3 << 8
 
 
-@thorough_only
 @pytest.mark.parametrize(("word", "begins"), [("n2", False), (Errno.ESLURM_IN_STANDBY_MODE, True)])
 def test_an_old_launch_whose_sender_still_waits_is_begun_without_a_no(cluster, word, begins):
     says(cluster, word)
@@ -124,7 +122,6 @@ def test_nobody_is_asked_about_a_launch_whose_credential_alone_seems_old(cluster
     assert not (is_fresh and cluster.controller.drain(ASKED))
 
 
-@thorough_only
 def test_no_late_step_begins_that_no_srun_attends(cluster):
     says(cluster, "n2")
     with contextlib.closing(Srun(cluster.signer, step_of(7))) as srun, hanging(cluster):
@@ -132,7 +129,6 @@ def test_no_late_step_begins_that_no_srun_attends(cluster):
     assert is_refused(cluster)
 
 
-@thorough_only
 def test_no_late_prolog_runs(site):
     site.start()
     says(site, "n2")
@@ -141,7 +137,6 @@ def test_no_late_prolog_runs(site):
     until(lambda: REFUSED in site.log.read_text(), 5)
 
 
-@thorough_only
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("nodes", ["n1", "n2"])
 def test_a_script_that_has_waited_long_for_its_prolog_begins_only_where_its_job_still_is(site, nodes, is_killed):

@@ -39,7 +39,7 @@ from tests.protocol.wire_data import Builder, bodies
 from tests.thorough import THOROUGH
 
 ALL = tuple(Version)
-VERSIONS = ALL if THOROUGH else (ALL[0], ALL[4], ALL[-1])
+VERSIONS = ALL if THOROUGH else (ALL[0], ALL[-1])
 LIES = (0, 1, 1 << 31, 0xFFFFFFFD, 0xFFFFFFFF)
 RECORDS_EACH = 4 if THOROUGH else 1
 

@@ -8,7 +8,7 @@ import pytest
 from tests.accounting.office import Cast, Office, why_not
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 PAGE = (Path(__file__).parents[2] / "docs" / "resources.md").read_text()
 CONF = (
     "GresTypes=gpu", "AccountingStorageTRES=gres/gpu", "gres.conf: Name=gpu File=/mnt/dev/card[0-1]",
@@ -29,7 +29,6 @@ def office():
         yield site
 
 
-@thorough_only
 def test_the_first_steps(office):
     printed = office.does("set -e\n" + re.search("```sh\n(.*?)```", PAGE, re.S)[1], "alice")
     assert {"gpu:2", "0,1", "0", "1"} <= set(printed.split()) and "gres/gpu=2" in printed

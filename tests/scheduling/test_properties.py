@@ -18,7 +18,7 @@ from tests.scheduling.chance import LIMITS, PLACES, WISHES
 from tests.scheduling.site import ALICE, BEGIN_S, BOB, Site, spec_of
 from tests.thorough import THOROUGH, thorough_only
 
-seeded = settings(max_examples=200 if THOROUGH else 15, derandomize=True, deadline=None, database=None)
+seeded = settings(max_examples=200 if THOROUGH else 6, derandomize=True, deadline=None, database=None)
 SIZE = {"nodes": 3, "cpus": 4}
 
 

@@ -60,7 +60,7 @@ def test_a_pass_that_remembers_decides_as_one_from_nothing(events):
         assert plan(stranger, queue_order(stranger, now_s), now_s) == decided
 
 
-@pytest.mark.parametrize("seed", range(40 if THOROUGH else 2))
+@pytest.mark.parametrize("seed", range(40 if THOROUGH else 1))
 def test_whatever_happens_the_kept_order_and_plan_are_those_of_a_newcomer(seed, monkeypatch):
     monkeypatch.setattr(stretches, "LENGTH", (2, 1, 4, 256)[seed % 4])
     monkeypatch.setattr(queues, "_ONE_BY_ONE", (0, 100, 2)[seed % 3])

@@ -19,7 +19,7 @@ from tests.slurm.sandbox import CLUSTER_DIR, Outcome, Sandbox
 from tests.slurm.test_clients import why_not
 from tests.thorough import thorough_only
 
-pytestmark = [pytest.mark.slurm, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slurm, pytest.mark.timeout(300), thorough_only]
 
 QUEUE = "squeue -h -a -r -t PD,R -o '%i|%u|%T|%P|%Q|%r|%l|%N|%k|%y|%V|%E|%D|%C|%m|%Z'"
 RUNNING = "squeue -h -a -r -t R -o '%i|%S|%e'"
@@ -182,7 +182,6 @@ def test_the_next_job_gets_the_next_id(switch):
     assert int(given[1]) == int(given[0]) + 1
 
 
-@thorough_only
 def test_a_new_configuration_disturbs_none_of_fifty_running_jobs(switch):
     site = switch.site
     jobs = [site.waiting("-N1", number) for number in range(1, 51)]
@@ -199,7 +198,7 @@ def test_a_new_configuration_disturbs_none_of_fifty_running_jobs(switch):
     assert [site.ended(job) for job in jobs] == [("FAILED", f"{number}:0") for number in range(1, 51)]
 
 
-@pytest.mark.parametrize("root", [roots.TRIXIE, pytest.param(roots.SID, marks=thorough_only)], ids=["24.11", "26.05"])
+@pytest.mark.parametrize("root", [roots.TRIXIE, roots.SID], ids=["24.11", "26.05"])
 def test_a_newer_slurmctld_is_asked_in_its_own_version_and_ended(root):
     if not root.ready():
         pytest.skip(f"no root with Slurm {root.release}: python -m tests.slurm.roots makes it")

@@ -16,7 +16,7 @@ from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 
 CONF = slurm_conf() + "Licenses=matlab:4,ansys:2\nTopologyPlugin=topology/tree\n"
 TOPOLOGY = """\
@@ -56,7 +56,7 @@ class Site(FlurmCluster):
             time.sleep(0.05)
 
 
-@pytest.fixture(scope="module", params=["22.05", pytest.param("24.11", marks=thorough_only)])
+@pytest.fixture(scope="module", params=["22.05", "24.11"])
 def site(request: pytest.FixtureRequest) -> Iterator[Site]:
     if reason := why_not(request.param):
         pytest.skip(reason)
@@ -110,7 +110,6 @@ def test_a_running_job_hears_what_its_user_has_to_say(site: Site) -> None:
     assert over.stderr == "job notify failure: Job/step already completing or completed\n"
 
 
-@thorough_only
 def test_a_reconfigure_changes_both_and_a_bad_tree_nothing(site: Site) -> None:
     site.sandbox.write("/etc/slurm/slurm.conf", CONF.replace("matlab:4", "matlab:6"))
     site.sandbox.write("/etc/slurm/topology.conf", "SwitchName=all Nodes=n[1-4]\n")

@@ -12,8 +12,9 @@ from tests.slurm.real_slurmd import await_job, await_node, await_text, field, st
 from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 
 OURS, THEIRS = "n1", "n3"
 KEYS = f"""\

@@ -18,7 +18,7 @@ from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 
 OUT = f"{CLUSTER_DIR}/out"
 PROGRAM = """\
@@ -181,7 +181,6 @@ def strigger(sandbox: Sandbox, options: str, user: str = "root") -> str:
     return done.stdout + done.stderr
 
 
-@thorough_only
 def test_triggers_are_set_shown_cleared_and_set_off(sandbox: Sandbox) -> None:
     program = f"--set --program='{CLUSTER_DIR}/trigger.sh an argument'"
     assert strigger(sandbox, f"{program} --node --down", "alice") == "slurm_set_trigger: Access/permission denied\n"
@@ -209,7 +208,6 @@ def test_triggers_are_set_shown_cleared_and_set_off(sandbox: Sandbox) -> None:
         await_node(sandbox, node)
 
 
-@thorough_only
 def test_our_scontrol_asks_for_a_reboot_and_takes_it_back(sandbox: Sandbox) -> None:
     job = submit(sandbox, "-w n2", "sleep 600")
     await_job(sandbox, job, "RUNNING")

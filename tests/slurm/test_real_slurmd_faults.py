@@ -25,7 +25,7 @@ from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 
 CONF = slurm_conf() + f"Epilog={CLUSTER_DIR}/epilog\nProlog={CLUSTER_DIR}/prolog\n"
 PROLOG = f"""#!/bin/sh
@@ -93,7 +93,6 @@ def test_a_prolog_that_fails_under_real_slurmd_drains_the_node_and_holds_the_job
     await_job(site.sandbox, job, "COMPLETED")
 
 
-@thorough_only
 def test_the_exit_code_arrives_after_real_slurmd_was_killed_and_restarted(site: Site) -> None:
     ended, running = (submit(site.sandbox, "-w n3", c) for c in ("sleep 1; exit 7", "sleep 4; exit 8"))
     for job in (ended, running):
@@ -106,7 +105,6 @@ def test_the_exit_code_arrives_after_real_slurmd_was_killed_and_restarted(site: 
     await_node(site.sandbox, "n3")
 
 
-@thorough_only
 def test_the_exit_code_arrives_after_the_controller_was_killed_and_restarted(site: Site) -> None:
     ended, running = (submit(site.sandbox, "-w n3", c) for c in ("sleep 1; exit 17", "sleep 6; exit 18"))
     for job in (ended, running):
@@ -120,7 +118,6 @@ def test_the_exit_code_arrives_after_the_controller_was_killed_and_restarted(sit
     await_node(site.sandbox, "n3")
 
 
-@thorough_only
 def test_the_exit_code_arrives_after_both_were_killed_and_restarted(site: Site) -> None:
     ended, running = (submit(site.sandbox, "-w n3", c) for c in ("sleep 1; exit 27", "sleep 7; exit 28"))
     for job in (ended, running):
@@ -178,7 +175,6 @@ def test_a_job_is_requeued_when_its_real_slurmd_goes_away_and_the_node_comes_bac
     await_node(site.sandbox, "n3")
 
 
-@thorough_only
 def test_a_job_under_real_slurmd_ends_when_its_time_is_up(site: Site) -> None:
     await_job(site.sandbox, site.limited, "TIMEOUT", deadline_s=site.limited_since + 75 - time.monotonic())
     await_node(site.sandbox, "n4")
@@ -186,7 +182,6 @@ def test_a_job_under_real_slurmd_ends_when_its_time_is_up(site: Site) -> None:
     assert field(site.sandbox, site.limited, "ExitCode") == "0:15"
 
 
-@thorough_only
 @pytest.mark.trixie
 def test_slurmd_24_11_runs_batch_jobs_and_is_found_by_a_controller_that_has_forgotten_it() -> None:
     if reason := why_not("24.11"):

@@ -5,7 +5,13 @@ import shutil
 
 import pytest
 
-pytestmark = [pytest.mark.slurm, pytest.mark.skipif(not shutil.which("runc"), reason="`make slurm` installs runc")]
+from tests.thorough import thorough_only
+
+pytestmark = [
+    pytest.mark.slurm,
+    pytest.mark.skipif(not shutil.which("runc"), reason="`make slurm` installs runc"),
+    thorough_only,
+]
 ALICE = [{"containerID": 0, "hostID": 1001, "size": 1}]
 CONFIG = {
     "ociVersion": "1.0.0",

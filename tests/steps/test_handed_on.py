@@ -6,8 +6,9 @@ import pytest
 
 from actors.node_daemon.srun_launch import host_of
 from protocol.wire import Address
+from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 NARROW = "(cat /etc/slurm/slurm.conf; echo TreeWidth=1) > narrow; SLURM_CONF=$PWD/narrow timeout -s KILL 15"
 
 

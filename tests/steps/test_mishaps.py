@@ -5,7 +5,7 @@ import pytest
 from tests.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 SLEEPS = "sh -c 'echo $SLURM_JOB_ID.0 $SLURM_SRUN_COMM_PORT > up; exec sleep 77'"
 IS_UP = "until [ -s up ]; do sleep 0.05; done"
 NOTHING_LEFT = '[ -z "$(squeue -h; pgrep -u alice -fx "sleep 77")" ]'
@@ -16,7 +16,6 @@ def test_an_srun_that_is_killed_leaves_neither_tasks_nor_its_job(site, srun):
     site.until(NOTHING_LEFT)
 
 
-@thorough_only
 def test_sruns_that_were_killed_while_they_waited_for_room_hold_up_nobody_behind_them(site):
     script = """
         srun sh -c 'echo > up; until [ -e go ]; do sleep 0.05; done' &
@@ -46,7 +45,6 @@ def test_a_terminal_has_the_keys_and_the_size_of_sruns(site, srun):
     assert all(each in said for each in ("33 90", "50 90", "interrupted", "is 3")), said
 
 
-@thorough_only
 def test_ctrl_c_tells_once_and_ends_twice(site, srun):
     done = site.tries(f"set -m; {srun} {SLEEPS} & {IS_UP}; sleep 1; kill -INT $!; sleep 0.3; kill -INT $!; wait $!")
     assert done.exit > 128 and "one more within 1 sec" in done.stderr and "task 0: running" in done.stderr, done
@@ -73,7 +71,6 @@ rpc.call(srun, MessageType.SRUN_USER_MSG, message, version=VERSION, signer=confi
     assert site.read("/mnt/alice/said") == "srun: from root\n"
 
 
-@thorough_only
 def test_an_sattach_that_stops_reading_holds_up_nobody(site):
     task = "echo $SLURM_JOB_ID.0 | tee up; until [ -e go ]; do sleep 0.05; done; head -c 100000000 /dev/zero"
     attach = "sattach $(cat up) 2>&1 | (read line; touch go; exec sleep 20) > /dev/null 2>&1"
@@ -81,7 +78,6 @@ def test_an_sattach_that_stops_reading_holds_up_nobody(site):
     assert said == "100000000\n"
 
 
-@thorough_only
 def test_memory_stays_flat_under_300_mb_for_a_reader_who_is_late(site, srun):
     peaks = "grep -h VmHWM /proc/$PPID/status /proc/$(cat pid)/status > peaks"
     run = f"(echo $BASHPID > pid; exec {srun} sh -c 'head -c 300000000 /dev/zero; {peaks}')"
@@ -89,7 +85,6 @@ def test_memory_stays_flat_under_300_mb_for_a_reader_who_is_late(site, srun):
     assert [int(line.split()[1]) < 80_000 for line in site.read("/mnt/alice/peaks").splitlines()] == [True, True]
 
 
-@thorough_only
 def test_a_thousand_steps_wait_in_one_job_and_each_runs_once(site):
     script = """
         srun -n4 sh -c 'touch up; until [ -e go ]; do sleep 1; done' & until [ -e up ]; do sleep 0.1; done
@@ -100,7 +95,6 @@ def test_a_thousand_steps_wait_in_one_job_and_each_runs_once(site):
     assert sorted(map(int, site.does("salloc -Q -n4 bash many", timeout_s=550).split())) == list(range(1, 1001))
 
 
-@thorough_only
 @pytest.mark.timeout(600)
 def test_two_thousand_steps_in_a_row_leave_nothing_behind(site):
     def held():

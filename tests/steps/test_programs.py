@@ -7,7 +7,7 @@ import pytest
 
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 LARGER = Path(sys.prefix, "programs", "bin")
 """Where `make thorough` installs those that bring many packages along."""
 
@@ -40,7 +40,6 @@ print(job.wait().state, sorted(out.read_text().split()))
     assert python(site, program) == "COMPLETED ['n1', 'n2']\n"
 
 
-@thorough_only
 def test_snakemake(site):
     rules = """
 rule all:
@@ -58,7 +57,6 @@ rule second:
     assert site.does(f"{LARGER}/snakemake {how} >&2 && cat second", timeout_s=300) == "STEP 0\n"
 
 
-@thorough_only
 def test_parsl(site):
     program = """
 import parsl
@@ -79,7 +77,6 @@ if __name__ == "__main__":
     assert python(site, program, LARGER) == "[(0, 'n[1-2]'), (1, 'n[1-2]')]\n"
 
 
-@thorough_only
 def test_executorlib(site):
     program = """
 import os
