@@ -7,14 +7,15 @@ the first operand ends its options (`sbatch job.sh --not-for-sbatch`). The compl
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Container, Sequence
 from enum import Enum
 from typing import NamedTuple
 
 from flurm.client.hints import meant
 from flurm.client.lacked import LACKED
 
-__all__ = ["DOCUMENTS", "Argument", "Option", "UsageError", "flag", "maybe", "parse", "takes"]
+__all__ = ["DOCUMENTS", "Argument", "Option", "UsageError", "flag", "maybe", "parse", "says_no", "shows_all", "takes"]
 
 
 class Argument(Enum):
@@ -66,6 +67,17 @@ def parse(
 ) -> tuple[Given, list[str]]:
     """The options in their order as (dest, argument), and the operands. Raises UsageError."""
     return _Parser(program, options, operands_end).run(list(argv))
+
+
+def says_no(value: str) -> bool:
+    """Whether a variable with this value leaves its switch off."""
+    return bool(re.fullmatch(r"0+|n|no|f|false|off", value, re.IGNORECASE))
+
+
+def shows_all(options: Container[str], given: Given) -> bool:
+    """Whether `--all` is among the options, typed or by a variable, and no later `--hide` takes it back."""
+    last = next((name for name, _ in reversed(given) if name in ("all", "hide")), None)
+    return "all" in options and last != "hide"
 
 
 class _Parser:

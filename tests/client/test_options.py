@@ -10,16 +10,21 @@ import pytest
 from flurm.bridge.times import parse_minutes, parse_moment
 from flurm.client import main as client
 from flurm.client.accounting.asking import moment
+from flurm.client.accounting.table import named
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.main import run
 from flurm.client.options import UsageError, parse
+from flurm.client.salloc.command import OPTIONS as SALLOC
 from flurm.client.sbatch.directives import from_script
-from flurm.client.sbatch.options import OPTIONS, from_environment
+from flurm.client.sbatch.options import OPTIONS, from_environment, settled
 from flurm.client.sbcast.command import OPTIONS as SBCAST
 from flurm.client.scontrol.pairs import Pair
+from flurm.client.scontrol.update import understand
 from flurm.client.scontrol.update_partition import partition_change
+from flurm.client.sinfo import command as sinfo
 from flurm.client.sinfo.groups import node_cpus
+from flurm.client.squeue import command as squeue
 from flurm.client.squeue.command import OPTIONS as SQUEUE
 from flurm.client.srun.options import in_force
 from flurm.rest.kinds import PAST
@@ -44,6 +49,45 @@ def test_the_first_operand_ends_the_options_of_sbatch():
 def test_a_variable_that_says_no_does_not_turn_its_switch_on(value: str, is_on: bool):
     assert bool(from_environment({"SBATCH_WAIT": value})) == is_on
     assert ("exact" in in_force([], {"SLURM_EXACT": value})) == is_on
+
+
+def test_variables_ask_for_cards_on_each_socket_but_not_for_a_step_of_a_job():
+    assert from_environment({"SBATCH_GPUS_PER_SOCKET": "1"}) == [("gpus_per_socket", "1")]
+    assert from_environment({"SALLOC_GPUS_PER_SOCKET": "1"}, SALLOC) == [("gpus_per_socket", "1")]
+    assert in_force([], {"SLURM_GPUS_PER_SOCKET": "1"})["gpus_per_socket"] == "1"
+    assert "gpus_per_socket" not in in_force([], {"SLURM_GPUS_PER_SOCKET": "1", "SLURM_JOB_ID": "7"})
+
+
+def test_exclusive_may_be_said_by_its_own_name():
+    assert settled(dict(from_environment({"SBATCH_EXCLUSIVE": "exclusive"})), {}) == {"exclusive": None}
+    assert in_force([("exclusive", "Exclusive")], {}) == in_force([("exclusive", None)], {})
+
+
+@pytest.mark.parametrize("command", [squeue, sinfo])
+def test_of_all_and_hide_the_last_counts(monkeypatch, command):
+    assert not command.understand(["-a", "--hide"]).has("all")
+    assert command.understand(["--hide", "-a"]).has("all")
+    monkeypatch.setenv("SQUEUE_ALL", "1")
+    monkeypatch.setenv("SINFO_ALL", "1")
+    assert command.understand([]).has("all")
+    assert not command.understand(["--hide"]).has("all")
+
+
+def test_sinfo_all_counts_before_the_partition_of_a_variable(monkeypatch):
+    monkeypatch.setenv("SINFO_PARTITION", "long")
+    assert sinfo.understand([]).has("partition")
+    assert not sinfo.understand(["-a"]).has("partition")
+
+
+@pytest.mark.parametrize("more", [[], ["comment=x"]])
+def test_a_name_before_a_jobs_id_is_its_new_name(more):
+    change = understand(["JobName=new", *more, "JobId=7"], 0)
+    assert (change.record.job_id_str, change.record.name, change.by_name) == ("7", "new", False)
+    assert understand(["JobName=old", "comment=x"], 0).by_name
+
+
+def test_acct_is_short_for_account():
+    assert named("Acct", {"user": 1, "account": 2}, "entity") == named("acct", {"accounts": 2}, "option") == 2
 
 
 def test_some_variables_count_whatever_they_say_as_in_slurm():

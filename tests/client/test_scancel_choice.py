@@ -70,3 +70,22 @@ def test_nodes_are_named_in_a_file(monkeypatch, tmp_path):
     monkeypatch.setattr(LISTED[1], "nodes", "n2")
     (tmp_path / "nodes").write_text("n1\nn2\n")
     assert cancelled("-w", str(tmp_path / "nodes")) == ["7_1"]
+
+
+@pytest.mark.parametrize("name", ["name", "partition", "account", "qos", "wckey"])
+def test_an_empty_variable_narrows_the_choice_as_its_empty_option_does(monkeypatch, name):
+    monkeypatch.setenv(f"SCANCEL_{name.upper()}", "")
+    assert scancel.understand(["--me"]) == scancel.understand(["--me", f"--{name}="])
+
+
+@pytest.mark.parametrize("name", ["SCANCEL_USER", "SCANCEL_STATE"])
+def test_an_empty_variable_does_not_mean_every_user_or_state(monkeypatch, name):
+    monkeypatch.setenv(name, "")
+    with pytest.raises(CommandError):
+        cancelled("-p", "debug")
+
+
+@pytest.mark.parametrize("value", ["n", "off"])
+def test_a_variable_that_says_no_leaves_its_switch_off(monkeypatch, value):
+    monkeypatch.setenv("SCANCEL_FULL", value)
+    assert not scancel.understand(["7"]).flags

@@ -27,11 +27,14 @@ class Column(NamedTuple):
 
 
 def named(word: str, known: Mapping[str, T], what: str) -> T:
-    """What has that name in any case, or else the first whose name begins so. Raises ValueError."""
+    """What has that name in any case, or else the first whose name begins so; `acct` is short for account.
+    Raises ValueError."""
     plain = {name.lower().replace(" ", ""): each for name, each in known.items()}
     for name in sorted(plain, key=lambda name: name != word.lower()):
         if word and (name.startswith(word.lower()) or f"{name}s" == word.lower()):
             return plain[name]
+    if word.lower() == "acct" and (account := next((name for name in ("account", "accounts") if name in plain), None)):
+        return plain[account]
     raise ValueError(f'Invalid {what}: "{word}"; there are {", ".join(plain)}')
 
 

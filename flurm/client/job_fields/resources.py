@@ -59,7 +59,7 @@ FIELDS = (
         squeue=Column("TRES_PER_NODE", "b", or_na, words="gres tres-per-node", order=True),
         show=only("TresPerNode")),
     JobField("tres_per_node", option=takes("gpus_per_node", variable="SBATCH_GPUS_PER_NODE"), put=_put_gres),
-    JobField("tres_per_socket", option=takes("gpus_per_socket"), read=_gpus,
+    JobField("tres_per_socket", option=takes("gpus_per_socket", variable="SBATCH_GPUS_PER_SOCKET"), read=_gpus,
         squeue=Column("TRES_PER_SOCKET", write=or_na, words="tres-per-socket"),
         show=only("TresPerSocket")),
     JobField("tres_per_task", option=takes("gpus_per_task", variable="SBATCH_GPUS_PER_TASK"), read=_gpus,

@@ -6,14 +6,13 @@ in the table of job fields.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.files import SWITCH_WAIT
-from flurm.client.options import Argument, Given, Option, flag, maybe, takes
+from flurm.client.options import Argument, Given, Option, flag, maybe, says_no, takes
 from flurm.client.sbatch.newer import NODE_COUNTS, in_older_words
 
 __all__ = ["OPTIONS", "from_environment", "gathered", "handed_on", "memory_left_out", "settled"]
@@ -27,7 +26,6 @@ _HANDED_ON = {
     "mcs_label", "mem", "nice", "no_kill", "open_mode", "output", "prefer", "priority", "profile", "qos",
     "reboot", "reservation", "signal", "time", "time_min", "wait_all_nodes", "wckey", *_OF_REQUEUE,
 }  # fmt: skip
-_NO = re.compile(r"0+|n|no|f|false|off", re.IGNORECASE)
 _ON_WHERE_SET = {"SBCAST_FORCE", "SBCAST_PRESERVE", "SLURM_OVERLAP"}
 """Slurm does not look at what these say."""
 _OF_SBATCH = (
@@ -86,6 +84,8 @@ def settled(
             order = list(typed)
             loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
             options.pop(loser)
+    if (options.get("exclusive") or "").lower() == "exclusive":  # how a variable says the option without an argument
+        options["exclusive"] = None
     if not options.get(NODE_COUNTS):
         options.pop(NODE_COUNTS, None)
     return options
@@ -107,7 +107,7 @@ def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | 
 
 def _counts(variable: str, value: str, argument: Argument) -> bool:
     if argument is Argument.NONE:
-        return variable in _ON_WHERE_SET or not _NO.fullmatch(value)
+        return variable in _ON_WHERE_SET or not says_no(value)
     return bool(value) or argument is Argument.OPTIONAL
 
 

@@ -19,7 +19,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hostfiles import names_in
 from flurm.client.jobs import job_id_text, on_node, ranges, task_ids
-from flurm.client.options import Argument, flag, parse, takes
+from flurm.client.options import Argument, flag, parse, says_no, takes
 from flurm.client.squeue.arrays import narrowed
 from flurm.core.jobs.targets import parse_target
 from flurm.core.records.bits import bits_of
@@ -164,12 +164,11 @@ def understand(argv: list[str]) -> Request:
 
 
 def _from_environment() -> dict[str, str | None]:
-    """The options that variables stand for; one without an argument is off where its variable says so."""
-    told = ((each, os.environ.get(each.variable, "")) for each in OPTIONS)
+    """The options that variables stand for; one without an argument is off where its variable says so. An empty
+    filter stays one: without it more jobs would be cancelled."""
+    told = ((each, os.environ[each.variable]) for each in OPTIONS if each.variable in os.environ)
     return {
-        each.dest: value
-        for each, value in told
-        if value and (each.argument is Argument.REQUIRED or value.lower() not in ("0", "f", "false", "no"))
+        each.dest: value for each, value in told if each.argument is Argument.REQUIRED or (value and not says_no(value))
     }
 
 

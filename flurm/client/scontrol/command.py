@@ -13,7 +13,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.login import NEEDED
-from flurm.client.options import flag, maybe, parse, takes
+from flurm.client.options import flag, maybe, parse, shows_all, takes
 from flurm.client.scontrol import completing, entities, logs, power, reboot
 from flurm.client.scontrol.entities import asked, simple
 from flurm.client.scontrol.jobs import JOB_COMMANDS
@@ -63,9 +63,7 @@ def run(argv: list[str], home: Callable[[], Controller]) -> int:
         if words[:1] == [word]:
             named[words.pop(0)] = None
     named |= {name: None for name in ("all", "future") if f"SCONTROL_{name.upper()}" in os.environ}
-    last = next((name for name, _ in reversed(given) if name in ("all", "hide")), None)
-    shows_all = "all" in named and last != "hide"
-    settings = Settings("oneliner" in named, "details" in named, shows_all, "verbose" in named, named)
+    settings = Settings("oneliner" in named, "details" in named, shows_all(named, given), "verbose" in named, named)
     if "version" in named or words[:1] == ["version"]:
         from flurm.client.version import VERSION_TEXT
 

@@ -129,7 +129,8 @@ def _step_change(named: Pair, pairs: Sequence[Pair], now_s: float) -> Change:
 
 
 _ENTITIES: tuple[tuple[Callable[[Pair, list[Pair], float], Change], tuple[str, ...]], ...] = (
-    (job_change, ("jobid", "jobname")),
+    (job_change, ("jobid",)),
+    (job_change, ("jobname",)),
     (_step_change, ("stepid",)),
     (lambda named, pairs, now_s: Change(reservations.change([named, *pairs])), ("reservationname",)),
     (lambda named, pairs, now_s: Change(node_change(named, pairs)), ("nodename",)),

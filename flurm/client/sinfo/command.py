@@ -15,7 +15,7 @@ from flurm.client.errors import CommandError, Refused
 from flurm.client.layout import Column, complain_to_stderr, every_field, long_format, render, short_format, version_for
 from flurm.client.name_lists import NameList
 from flurm.client.nodes import load_nodes
-from flurm.client.options import flag, parse, takes
+from flurm.client.options import flag, parse, shows_all, takes
 from flurm.client.preemption import give_clusters_mode
 from flurm.client.sinfo.alike import nodes_alike, parts_alike
 from flurm.client.sinfo.chosen import STATE_WORDS, Request, understood
@@ -125,7 +125,12 @@ def understand(argv: list[str]) -> Request:
         options.pop("format", None)
     if "long" in dict(given) or "format" in options | dict(given):
         options.pop("Format", None)
-    return understood(options | dict(given))
+    if shows_all(dict(given), given):
+        options.pop("partition", None)
+    in_force = options | dict(given)
+    if not shows_all(in_force, given):
+        in_force.pop("all", None)
+    return understood(in_force)
 
 
 def _show(request: Request, controller: Controller, *, is_named: bool = False) -> None:

@@ -21,7 +21,7 @@ from flurm.client.jobs import is_pending
 from flurm.client.layout import Column, Field, long_format, render, short_format, version_for
 from flurm.client.name_lists import NameList
 from flurm.client.nodes import load_nodes
-from flurm.client.options import Given, flag, maybe, parse, takes
+from flurm.client.options import Given, flag, maybe, parse, shows_all, takes
 from flurm.client.squeue.arrays import expand_arrays, join_tasks
 from flurm.client.squeue.chosen import (
     ALL_STATES,
@@ -179,6 +179,8 @@ def understand(argv: list[str]) -> Request:
     if any(name in dict(given) for name in _OWN_FORMAT):
         options.pop("format", None)
     options |= dict(given)
+    if not shows_all(options, given):
+        options.pop("all", None)
     return Request(options, _filter(options, given), "noheader" not in options)
 
 

@@ -85,6 +85,8 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
         told["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
     if "gpus" in dict(given) or gpus_of_gres(dict(given)):
         told.pop("gpus_per_node", None)
+    if "jobid" in told | dict(given):
+        told.pop("gpus_per_socket", None)  # the job's: it tells no --sockets-per-node, and a step has its cards anyway
     if "cpus_per_task" in dict(given):
         told.pop("cpus_per_gpu", None)
     kept: dict[str, str | None] = {}
