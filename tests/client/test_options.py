@@ -90,6 +90,13 @@ def test_acct_is_short_for_account():
     assert named("Acct", {"user": 1, "account": 2}, "entity") == named("acct", {"accounts": 2}, "option") == 2
 
 
+@pytest.mark.parametrize("value", ["off", "no"])
+def test_a_step_that_turns_no_kill_off_does_not_have_it(value):
+    assert "no_kill" in in_force([], {"SLURM_NO_KILL": ""})
+    assert "no_kill" not in in_force([("no_kill", value)], {"SLURM_NO_KILL": ""})
+    assert "no_kill" not in in_force([], {"SLURM_NO_KILL": value})
+
+
 def test_some_variables_count_whatever_they_say_as_in_slurm():
     assert "overlap" in in_force([], {"SLURM_OVERLAP": "0"})
     assert from_environment({"SBCAST_FORCE": "0"}, SBCAST) == [("force", "0")]

@@ -86,6 +86,8 @@ def settled(
             options.pop(loser)
     if (options.get("exclusive") or "").lower() == "exclusive":  # how a variable says the option without an argument
         options["exclusive"] = None
+    if (options.get("no_kill") or "").lower() in ("off", "no"):
+        del options["no_kill"]
     if not options.get(NODE_COUNTS):
         options.pop(NODE_COUNTS, None)
     return options
