@@ -215,6 +215,10 @@ class Controllers:
             return json.load(door.getresponse()).get("value") or {}
         return {}
 
+    def serves(self, name: str) -> bool:
+        """Whether a controller takes clients in."""
+        return self.sandbox.run(f"bash -c ': < /dev/tcp/{self.addresses[name]}/6817'").exit == 0
+
     def await_leader(self, among: tuple[str, ...] | None = None, but: str = "none") -> str:
         """Wait until all of these agree on a leader (`but` no more on that one), and return it."""
         names = among or self.members

@@ -10,6 +10,7 @@ import time
 import pytest
 
 from tests.faults.controllers import Controllers, Request, why_not
+from tests.thorough import thorough_only
 
 KILLS = int(os.environ.get("FLURM_KILLS", "2"))
 """`make failover` kills twenty times, and measures."""
@@ -22,6 +23,10 @@ MEASURED = (
 CLIENTS = 8
 DYING_MS = 500
 """So long after the signal a process may still have connections in its backlog."""
+LONGEST_GAP_MS = 1000
+PAUSE_MS = 1000
+"""A program that libslurm has once led to a backup begins with the backups from then on. Where all of them refuse it,
+it sleeps so long before it asks the first controller again."""
 
 pytestmark = [pytest.mark.slurm, pytest.mark.skipif(why_not() is not None, reason=str(why_not()))]
 
@@ -36,10 +41,12 @@ def longest_gap_ms(seen: list[list[Request]], around_ms: float, window_ms: float
 def test_the_leader_is_killed_again_and_again_and_no_acknowledged_job_is_lost():
     with Controllers(**MEASURED) as cluster:
         cluster.begin_submitting(CLIENTS, 600)
-        killed_ms = []
+        killed_ms, limits_ms = [], []
         for _ in range(KILLS):
             leader = cluster.await_leader()
             cluster.let_pass(1.0)
+            has_backup = any(cluster.serves(name) for name in cluster.members[1:] if name != leader)
+            limits_ms.append(LONGEST_GAP_MS + (0 if has_backup else PAUSE_MS))
             killed_ms.append(time.monotonic() * 1000)
             cluster.kill(leader)
             cluster.let_pass(3.0)
@@ -52,6 +59,7 @@ def test_the_leader_is_killed_again_and_again_and_no_acknowledged_job_is_lost():
         print(f"\n{len(acknowledged)} jobs acknowledged, {len(failed)} requests failed; gaps of")
         print(f"{statistics.median(gaps):.0f} ms median, {max(gaps):.0f} ms at most: {[round(gap) for gap in gaps]}")
         print(f"which began so long after their kills: {[round(each) for each in began_ms]}")
+        print(f"no backup served at these kills: {[n for n, ms in enumerate(limits_ms, 1) if ms > LONGEST_GAP_MS]}")
         assert len(acknowledged) == len(set(acknowledged)), "no id is given twice"
         cluster.await_that("all acknowledged jobs are listed", lambda: set(acknowledged) <= set(cluster.job_ids()))
         listed = cluster.job_ids()
@@ -62,4 +70,22 @@ def test_the_leader_is_killed_again_and_again_and_no_acknowledged_job_is_lost():
             near = [at for at in killed_ms if each.began_ms - DYING_MS <= at <= each.ended_ms]
             assert near, f"a request failed without a kill: {each}; killed at {killed_ms}\n{cluster.logs()}"
         if MEASURED:
-            assert max(gaps) < 1000
+            assert all(gap < limit for gap, limit in zip(gaps, limits_ms, strict=True))
+
+
+@thorough_only
+def test_a_program_that_went_to_a_backup_pauses_where_only_the_first_controller_serves():
+    with Controllers() as cluster:
+        cluster.kill("c1")
+        cluster.await_leader(("c2", "c3"), but="c1")
+        cluster.begin_submitting(1, 600)
+        cluster.await_that("the program has found a backup", cluster.job_ids)
+        cluster.start("c1")
+        cluster.await_that("c1 serves", lambda: cluster.serves("c1"))
+        for name in ("c2", "c3"):  # refused by the kernel, and the controllers keep their majority
+            cluster.command(f"ip rule add pref 0 to {cluster.addresses[name]} ipproto tcp dport 6817 prohibit")
+        cluster.command("ip rule add pref 1 lookup local; ip rule del pref 0 lookup local")
+        refused_ms = time.monotonic() * 1000
+        cluster.let_pass(4.0)
+        gap_ms, _ = longest_gap_ms(cluster.end_submitting(), refused_ms - 1000)
+        assert PAUSE_MS <= gap_ms < 3 * PAUSE_MS
