@@ -16,7 +16,7 @@ from flurm.console.visible import visible
 @config_option
 @click.option("--since", metavar="TIME", help="As for sacct: 2026-01-31T08:00, now-2days.")
 @click.option("--user", help="Only what this user has done.")
-@click.option("--target", metavar="TEXT", help="Only jobs, nodes and partitions that were named with this.")
+@click.option("--target", metavar="TEXT", help="Only what was named with this; a node or task also within a range.")
 @click.option("--last", type=click.IntRange(1, 100_000), default=100, show_default=True, help="So many lines.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(

@@ -17,6 +17,7 @@ from flurm.core.jobs import accounts
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.registry import ENERGY, MEMORY
+from flurm.core.records.reservations import Wish
 from flurm.core.records.steps import StepSpec, id_of
 from flurm.core.records.used import Gauge, Used
 from flurm.core.watching import watched
@@ -341,6 +342,29 @@ def test_the_audit_trail_has_what_was_done_and_what_was_tried(ledger):
     with ledger.books.current().reading() as connection:
         found = [(d.uid, d.origin, d.action, d.target, d.outcome) for d in deeds(connection, 0, None, "1", 9)]
     assert found == [(ANN, "", "hold job", "1", "done"), (BEN, "10.0.0.7", "cancel job", "1", "access denied")]
+
+
+@pytest.mark.parametrize(
+    ("wanted", "named"),
+    [("n2", ["ALL", "n[1-2]"]), ("n3", ["ALL"]), ("1_5", ["1", "1_[4-6]"]), ("1_7", ["1"]), ("2_5", [])],
+)
+def test_the_audit_trail_finds_a_node_or_a_task_that_was_named_among_others(ledger, wanted, named):
+    ledger.submit(user=ANN, array="1-9")
+    ledger.do(c.RebootNodes(0, "ALL", now_s=ledger.now_s))
+    ledger.do(c.UpdateNode(0, "n[1-2]", "drain", "fan", now_s=ledger.now_s))
+    ledger.update(1, ANN, priority=0)
+    ledger.kill("1_[4-6]", ANN)
+    with ledger.books.current().reading() as connection:
+        assert [each.target for each in deeds(connection, 0, None, wanted, 9)] == named
+        assert [each.target for each in deeds(connection, 0, None, wanted, 1)] == named[-1:]
+
+
+def test_the_audit_trail_has_lists_as_they_are_typed(ledger):
+    wish = Wish(2000, duration_s=60, flags=("MAINT", "DAILY"), nodes="n1", lists={"users": ("ann",)}, uids={"ann": ANN})
+    ledger.do(c.Reserve(0, "work", wish, True, now_s=ledger.now_s))
+    with ledger.books.current().reading() as connection:
+        (deed,) = deeds(connection, 0, None, "work", 9)
+    assert deed.details == "start_s=2000 duration_s=60 flags=MAINT,DAILY nodes=n1 users=ann"
 
 
 def test_every_command_in_somebodys_name_has_its_line_in_the_audit_trail():

@@ -27,6 +27,8 @@ ACTIONS: dict[type, str] = {
 }  # fmt: skip
 _TARGETS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", "text", "entries", "blobs", "strict", *_TARGETS}
+_UNSAID = {"uids", "is_new", "is_his"}
+"""What the controller has added to a command, at any depth."""
 MOST_DETAILS = 1000
 
 
@@ -59,7 +61,8 @@ def _name(thing: Any) -> str:
 
 
 def _pairs(values: dict[str, Any]) -> str:
-    return " ".join(_pairs(each) if isinstance(each, dict) else f"{name}={each}" for name, each in values.items())
+    said = {name: each for name, each in values.items() if name not in _UNSAID}
+    return " ".join(_pairs(each) if isinstance(each, dict) else f"{name}={_name(each)}" for name, each in said.items())
 
 
 def _outcome(reply: Reply) -> str:

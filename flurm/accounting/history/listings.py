@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
+from itertools import islice, starmap
 from typing import Any
 
 import sqlalchemy as sa
@@ -13,6 +15,7 @@ from flurm.accounting.history.job_filter import numbers, one_of
 from flurm.accounting.registry import shown
 from flurm.accounting.registry.draft import Draft, Words, among, words
 from flurm.accounting.reports import Deed
+from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.records.registry import CPU
 from protocol import hostlist
 from protocol import messages as wire
@@ -21,6 +24,8 @@ from protocol.dbd_constants import EventCondFlag, EventType
 
 __all__ = ["deeds", "events", "reservations", "transactions"]
 
+_JOB = re.compile(r"[^,\[]+(?:\[[^]]*])?")
+"""One of a list such as `7,12_[1,3]`."""
 _Run = tuple[int, int, str | None]
 """A job's start, its end, and the TRES that it had."""
 
@@ -130,6 +135,29 @@ def deeds(connection: sa.Connection, since_s: int, uid: int | None, target: str 
     deed = t.deeds.c
     query = sa.select(*(deed[name] for name in Deed.__struct_fields__)).where(deed.time >= since_s)
     query = query if uid is None else query.where(deed.uid == uid)
-    query = query if target is None else query.where(deed.target.contains(target, autoescape=True))
-    newest = connection.execute(query.order_by(deed.time.desc(), deed.entry.desc()).limit(most)).all()
-    return [Deed(*row) for row in reversed(newest)]
+    query = query.order_by(deed.time.desc(), deed.entry.desc())
+    if not target:
+        return [Deed(*row) for row in reversed(connection.execute(query.limit(most)).all())]
+    job = parse_target(target)
+    may_cover = deed.action.endswith(" node") if job is None else deed.target.contains(str(job.job_id))
+    with connection.execute(query.where(deed.target.contains(target, autoescape=True) | may_cover)) as rows:
+        found = (each for each in starmap(Deed, rows) if _is_about(each, target, job))
+        return list(islice(found, most))[::-1]
+
+
+def _is_about(deed: Deed, text: str, job: Target | None) -> bool:
+    """Whether it has this text in its target, or means that node or job among others."""
+    if text.lower() in deed.target.lower():
+        return True
+    if job is not None:
+        named = map(parse_target, _JOB.findall(deed.target) if deed.action.endswith(" job") else ())
+        return any(each is not None and _overlap(each, job) for each in named)
+    try:
+        return deed.target.upper() == "ALL" or bool(hostlist.intersect(text, deed.target))
+    except hostlist.HostlistError:
+        return False
+
+
+def _overlap(one: Target, other: Target) -> bool:
+    has_tasks = one.tasks is None or other.tasks is None or bool(one.tasks & other.tasks)
+    return one.job_id == other.job_id and has_tasks and (one.part == other.part or None in (one.part, other.part))
