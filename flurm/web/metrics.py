@@ -41,7 +41,8 @@ class TreeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """All metrics. A controller that is behind tells of itself alone: `max` would take its old figures."""
         env, published = self._system.env, self._system.env.published
-        is_behind = not published.in_charge and env.clock.monotonic() >= published.recent_until_s
+        follows = published.has_vote(env.config.member_name) and env.clock.monotonic() < published.recent_until_s
+        is_behind = not published.in_charge and not follows
         what = "Whether this controller lacks what the leader has committed"
         yield GaugeMetricFamily("flurm_consensus_is_behind", what, int(is_behind))
         if not is_behind:

@@ -100,6 +100,16 @@ def test_a_controller_that_is_behind_says_so_and_tells_of_no_job_and_no_node(con
 
 
 @thorough_only
+@pytest.mark.parametrize("controller", [""], indirect=True)
+def test_a_controller_that_was_removed_is_behind_though_it_remembers_a_leader(controller, monkeypatch):  # noqa: F811
+    published = controller.system.env.published
+    monkeypatch.setattr(type(published), "has_vote", lambda *_: False)
+    monkeypatch.setattr(published, "in_charge", False)
+    assert (now := told(controller))["flurm_consensus_is_behind"] == 1
+    assert "flurm_jobs_running" not in now
+
+
+@thorough_only
 def test_a_log_and_a_scheduler_plugin_that_fail_are_told(tmp_path, monkeypatch):
     with running(tmp_path) as application:
         published = application.system.env.published
