@@ -31,7 +31,7 @@ def list_nodes(config_path: Path | None, as_json: bool) -> None:
 @config_option
 @json_option
 def available_resources(config_path: Path | None, as_json: bool) -> None:
-    """Show what a job could get right now."""
+    """Show what a job outside of reservations could get right now."""
     show_result(read_config(config_path), "node_manager.available_resources()", as_json)
 
 

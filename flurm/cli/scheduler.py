@@ -34,7 +34,7 @@ def run_cycle(config_path: Path | None, as_json: bool) -> None:
 @command.command("debug-job")
 @config_option
 @json_option
-@click.argument("job_id", type=int)
-def debug_job(config_path: Path | None, as_json: bool, job_id: int) -> None:
-    """Tell why job JOB_ID waits, from the data that decides it."""
-    show_result(read_config(config_path), f"scheduler.debug_job({job_id})", as_json)
+@click.argument("job")
+def debug_job(config_path: Path | None, as_json: bool, job: str) -> None:
+    """Tell why JOB (12, 12_3, 12+1) waits, from the data that decides it."""
+    show_result(read_config(config_path), f"scheduler.debug_job({job!r})", as_json)

@@ -34,12 +34,17 @@ from flurm.console.show import plain
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
-from flurm.core.jobs.arrays import label
+from flurm.core.jobs.arrays import label, records_named
+from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.places.free import Free
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.core.records.reservations import Reservation
+from flurm.core.reservations import access
 from flurm.log_levels import LEVELS
 from flurm.sched.explain import explain
 from protocol.hostlist import fold
@@ -99,7 +104,9 @@ class _Part:
         return self._system.env.published.cluster
 
     def _carry_out(self, command: c.AnyCommand) -> Any:
-        published = self._system.env.published
+        published, own = self._system.env.published, self._system.env.config.member_name
+        if not published.has_vote(own):
+            raise Refused(f"{own} is no member of the cluster: do it on one that is")
         try:
             reply = proposals.propose(self._system, command, lambda: published.is_alone)
         except proposals.Unconfirmed as error:
@@ -176,9 +183,12 @@ class Scheduler(_Part):
         policies = policies_of(env.config.scheduler_plugins, env.scheduler_plugins)
         return timetable(self._cluster, self._now_s(), days, policies, env.config.fair_share_dampening_factor)
 
-    def debug_job(self, job_id: int) -> str:
-        """Why a job waits, from the data that decides it."""
-        return "\n".join(explain(self._cluster, int(job_id), self._now_s()).sentences)
+    def debug_job(self, job_id: int | str) -> str:
+        """Why a job waits, from the data that decides it; a task is named by a text, "12_3"."""
+        cluster = self._cluster
+        if (job := _named(cluster, job_id)) is None:
+            return f"There is no job {job_id}."
+        return "\n".join(explain(cluster, job.id, self._now_s()).sentences)
 
 
 class NodeManagerCalls(_Part):
@@ -186,24 +196,24 @@ class NodeManagerCalls(_Part):
 
     def list_nodes(self) -> list[dict[str, Any]]:
         """Every node: state, CPUs and memory in use, why it is out of service."""
-        return [_node_row(self._cluster.nodes[name]) for name in self._cluster.node_order]
+        cluster = self._cluster
+        marks: dict[str, str] = {}
+        for each in sorted(_begun(cluster), key=lambda each: each.has("MAINT")):
+            marks |= dict.fromkeys(each.nodes, "MAINT" if each.has("MAINT") else "RESERVED")
+        return [_node_row(cluster.nodes[name], marks.get(name)) for name in cluster.node_order]
 
     def available_resources(self) -> dict[str, Any]:
-        """What a job could get right now: free cores and memory, node by node."""
+        """What a job outside of reservations could get right now: free cores, memory and GPUs, node by node."""
         cluster = self._cluster
-        free = Free.of(cluster)
-        rows = []
-        for name in cluster.node_order:
-            node = cluster.nodes[name]
-            if node.is_schedulable:
-                cpus = node.cpus - node.taken_cpus
-                rows.append({"node": name, "cpus": cpus, "memory_mib": node.real_memory_mib - node.used.memory_mib})
+        free = _unreserved(cluster)
+        rows = [_free_row(free, index) for index in bits_of(free.usable)]
         return {
             "usable_nodes": len(rows),
             "nodes": len(cluster.node_order),
             "free_cpus": sum(row["cpus"] for row in rows),
             "free_cores": free.cores_in(free.usable),
             "free_memory_mib": sum(row["memory_mib"] for row in rows),
+            "free_gpus": sum(row["gpus"] for row in rows),
             "by_node": rows,
         }
 
@@ -274,9 +284,9 @@ class JobManagerCalls(_Part):
         now_s = self._now_s()
         return [_queue_row(job, now_s) for job in heapq.nsmallest(limit, self._cluster.jobs.values(), key=_place)]
 
-    def job(self, job_id: int) -> Job:
-        """The record of one job."""
-        found = self._cluster.jobs.get(int(job_id))
+    def job(self, job_id: int | str) -> Job:
+        """The record of one job, or of a task: `job("12_3")`."""
+        found = _named(self._cluster, job_id)
         if found is None:
             raise Refused(f"there is no job {job_id}")
         return found
@@ -325,10 +335,45 @@ def _python_module(system: ControllerSystem, name: str) -> str:
     return nesting.own("actors." + {"protocol": "net", "scheduler": "scheduler_engine"}.get(short, short))
 
 
-def _node_row(node: Node) -> dict[str, Any]:
+def _named(cluster: Cluster, name: int | str) -> Job | None:
+    """The record with this id; for tasks, or a part of a heterogeneous job, the first that has them."""
+    if (target := parse_target(str(name))) is None:
+        raise Refused(f"{name}: expected a job such as 12, 12_3 or 12+1")
+    if target == Target(target.job_id):
+        return cluster.jobs.get(target.job_id)
+    return next(iter(records_named(cluster, target)), None)
+
+
+def _begun(cluster: Cluster) -> list[Reservation]:
+    return [each for each in cluster.reservations.values() if each.has_begun]
+
+
+def _unreserved(cluster: Cluster) -> Free:
+    free = Free.of(cluster)
+    for each in _begun(cluster):
+        if not each.cores:
+            free.usable &= ~access.nodes_of(cluster, each)
+        for index, cores in access.cores_of(cluster, each).items():
+            free.close(index, cores)
+        for index, grants in access.grants_of(cluster, each).items():
+            free.grant(index, grants)
+    return free
+
+
+def _free_row(free: Free, index: int) -> dict[str, Any]:
+    node = free.layout.nodes[index]
     return {
         "node": node.name,
-        "state": "+".join([node.shown_state.name, *(flag.name or "" for flag in node.flags)]),
+        "cpus": free.core_counts[index] * node.cpus_per_core,
+        "memory_mib": free.memory[index],
+        "gpus": sum(each.count for each in free.stock(index) if each.name == GPU),
+    }
+
+
+def _node_row(node: Node, mark: str | None = None) -> dict[str, Any]:
+    return {
+        "node": node.name,
+        "state": "+".join(filter(None, [node.shown_state.name, *(flag.name for flag in node.flags), mark])),
         "cpus": f"{node.taken_cpus}/{node.cpus}",
         "memory_mib": f"{node.used.memory_mib}/{node.real_memory_mib}",
         "jobs": len(node.jobs),

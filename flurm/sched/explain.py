@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.places.placement import Free, place, wanted_of
 from flurm.core.records.cluster import Cluster
@@ -35,13 +36,14 @@ def explain(cluster: Cluster, job_id: int, now_s: int, *, depth: int = 1) -> Exp
     if job is None:
         return Explanation(job_id, (f"There is no job {job_id}.",))
     if not job.is_pending:
-        return Explanation(job_id, (f"Job {job_id} does not wait: it is {JobState(job.state).name}.",))
+        return Explanation(job_id, (f"Job {shown_id(job)} does not wait: it is {JobState(job.state).name}.",))
     order = queue_order(cluster, now_s)
     if job_id not in order:
         return Explanation(job_id, (why(cluster, job, {}, now_s),), reason=str(job.reason))
     position = order.index(job_id)
     decided = plan(cluster, order, now_s, depth=depth)
-    sentences = [f"Job {job_id} is number {position + 1} of {len(order)} in the queue, with priority {job.priority}."]
+    rank = f"number {position + 1} of {len(order)} in the queue"
+    sentences = [f"Job {shown_id(job)} is {rank}, with priority {job.priority}."]
     for name in partitions_to_try(cluster, job):
         sentences += _in_partition(cluster, job, cluster.partitions[name], now_s) if name in cluster.partitions else []
     starts_now, reason, start_s = _fate(decided, job)
