@@ -4,7 +4,7 @@ import os
 import re
 from pathlib import Path
 
-__all__ = ["has_started", "is_in_a_job", "is_jobs_cluster", "started_in"]
+__all__ = ["cluster_named_in", "has_started", "is_in_a_job", "is_jobs_cluster", "started_in"]
 
 _NAME = re.compile(r'^\s*ClusterName\s*=\s*"?([^\s#"]+)', re.I | re.M)
 
@@ -27,8 +27,14 @@ def has_started(slurm_conf: str) -> bool:
 
 def is_jobs_cluster(slurm_conf: str) -> bool | None:
     """Whether the file has the name of this job's cluster; None where it tells none."""
+    name = cluster_named_in(slurm_conf)
+    return name.lower() == os.environ.get("SLURM_CLUSTER_NAME", "").lower() if name else None
+
+
+def cluster_named_in(slurm_conf: str) -> str | None:
+    """The file's ClusterName; None where it tells none, or cannot be read."""
     found = _NAME.search(_text_of(slurm_conf))
-    return found[1].lower() == os.environ.get("SLURM_CLUSTER_NAME", "").lower() if found else None
+    return found[1] if found else None
 
 
 def _job() -> str:

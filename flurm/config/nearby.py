@@ -23,7 +23,7 @@ from pathlib import Path
 
 from flurm.config.drop_in import STANDARD_FILE, is_controller_here, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
-from flurm.config.in_jobs import has_started, is_in_a_job, is_jobs_cluster
+from flurm.config.in_jobs import cluster_named_in, has_started, is_in_a_job, is_jobs_cluster
 from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.munge_key import OWN_KEY
 from flurm.config.own_names import nodes_here
@@ -60,7 +60,6 @@ SENT_FILE = "/run/slurm/conf/slurm.conf"
 HOME_PATIENCE_S = 3.0
 _WHICH = attrgetter("slurm_conf", "cluster_name", "controllers", "slurmctld_host", "slurmctld_port", "nodes")
 """What says which cluster a flurm.toml is of. One that only adds to a site's slurm.conf, `http_port` say, has none."""
-_NAME = re.compile(r"^ClusterName=(.+)$", re.M)
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
 
 
@@ -154,13 +153,10 @@ def of_slurmctld(own: Config) -> Config | None:
     slurm.conf as well: the controller that was there last has left the site's name, and not flurm.toml's."""
     if own.source is None or own.slurm_conf is not None:
         return None
-    try:
-        left = _NAME.search(Path(own.state_dir, CLIENT_CONF).read_text(errors="replace"))
-    except OSError:
+    left = cluster_named_in(str(Path(own.state_dir, CLIENT_CONF)))
+    if left is None or left == own.cluster_name or (sites := _sites()) is None:
         return None
-    if left is None or left[1] == own.cluster_name or (sites := _sites()) is None:
-        return None
-    return sites if (sites.state_dir, sites.cluster_name) == (own.state_dir, left[1]) else None
+    return sites if (sites.state_dir, sites.cluster_name) == (own.state_dir, left) else None
 
 
 def _sites() -> Config | None:
