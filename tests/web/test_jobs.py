@@ -192,6 +192,11 @@ def job_of(**form):
     return submit.described(ImmutableMultiDict(form), SimpleNamespace(uid=ME.pw_uid, gid=1), 0)
 
 
+@pytest.mark.parametrize(("options", "name"), [("", "other"), ("--ignore-pbs", "script")])
+def test_lines_for_other_systems_count_unless_the_options_say_no(options, name):
+    assert job_of(script="#!/bin/sh\n#PBS -N other\ntrue", options=options).name == name
+
+
 def test_a_file_among_the_options_may_be_in_the_home():
     job = job_of(script="true", options="-o ~/out -e $HOME/err")
     assert (job.std_out, job.std_err) == (f"{ME.pw_dir}/out", f"{ME.pw_dir}/err")
