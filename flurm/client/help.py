@@ -9,6 +9,7 @@ from importlib import import_module
 from typing import NamedTuple
 
 from flurm.client.options import Argument, Option, UsageError, flag, parse
+from flurm.client.shortened import Word
 
 __all__ = ["ABOUT", "CONFIG_HELP", "help_text", "inquiry", "options_of", "spelled"]
 
@@ -42,6 +43,7 @@ ABOUT = {
     "strigger": About("Have a program run when something happens to a job, a node or a controller."),
 }
 _INQUIRIES = {"help": "h", "usage": "", "version": "V"}
+_AS_COMMANDS = (Word("help", 2), Word("version", 4))
 _INQUIRY = re.compile(r"--[huv]|-\w*[hV]")
 CONFIG_HELP = "The flurm.toml or slurm.conf of the cluster; default $FLURM_CONF, your own cluster, $SLURM_CONF."
 
@@ -55,8 +57,10 @@ def options_of(name: str) -> tuple[Option, ...]:
 def inquiry(name: str, argv: list[str], more: tuple[Option, ...] = ()) -> str | None:
     """Which of help and version is asked for anywhere among the options, of which a site has `more`: then the command
     is to do nothing else. For squeue and a few others -h is an option of their own."""
-    if (first := "".join(argv[:1]).lower()) in ("help", "version") and _vocabulary_of(name):
-        return first
+    if (first := next((each for each in _AS_COMMANDS if each.is_meant("".join(argv[:1]))), None)) and _vocabulary_of(
+        name
+    ):
+        return first.full
     own = options_of(name) + more
     letters = {each.short for each in own if each.dest not in _INQUIRIES}
     known = own + tuple(flag(dest, "" if short in letters else short) for dest, short in _INQUIRIES.items())

@@ -17,6 +17,7 @@ from flurm.client.errors import CommandError
 from flurm.client.help import help_text, inquiry
 from flurm.client.options import Argument, Option, UsageError, parse
 from flurm.client.shortened import Word
+from flurm.client.shortened import words as shortened
 from flurm.client.version import VERSION_TEXT
 from protocol.hostlist import HostlistError
 
@@ -26,6 +27,12 @@ _OPTION = re.compile("--?[A-Za-z]")
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?<!\S)#.*""")
 _SETTINGS = {"scontrol": (Word("clusters", 2), "-M"), "sreport": (Word("time", 1), "-t")}
 """A command with a value that stands for an option."""
+_ALONE = {
+    "sacctmgr": "ass[ociations] o[neliner] quie[t] read[only] verb[ose]",
+    "scontrol": "al[l] d[etails] ex[it] hi[de] o[neliner] quie[t] verb[ose]",
+    "sreport": "e[xit] loc[al] quie[t] verb[ose]",
+}
+"""What may be shortened where it is all of a line."""
 
 
 def serve(program: str, options: Sequence[Option], argv: list[str], run: Callable[[list[str]], int]) -> int:
@@ -81,8 +88,10 @@ def _lines(prompt: str) -> Iterator[str]:
 
 
 def _spelled_as_option(program: str, line: str) -> str:
-    """`cluster far` is `-M far`."""
+    """`cluster far` is `-M far`, and `one` is `oneliner`."""
     name, *values = _QUOTED_OR_COMMENT.sub(r"\1", line).split() or [""]
+    if not values and (alone := next((each for each in shortened(_ALONE[program]) if each.is_meant(name)), None)):
+        return alone.full
     if program not in _SETTINGS or not _SETTINGS[program][0].is_meant(name):
         return line
     if len(values) != 1 or values[0].count('"') % 2 or values[0].count("'") % 2:

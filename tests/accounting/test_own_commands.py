@@ -290,6 +290,8 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sacctmgr -i modify qos high set flags=odd", "Invalid flag"),
         ("sacct -S never", "Invalid time"),
         ("sacctmgr -i delete user", "name the"),
+        ("sacctmgr -i d cluster nosuch", "may be delete or dump"),
+        ("sacctmgr -i re account nosuch", "may be remove or reconfigure"),
         ("sacctmgr -i delete user bob account=", "names nothing"),
         ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS, flags"),
         ("sreport node sizes", "there are cluster, job"),
@@ -308,3 +310,16 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
 def test_what_they_do_not_know_is_refused(office, command, said):
     done = office.tries(f"flurm {command}")
     assert done.exit == 1 and said in done.stderr, done
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("other", "usual"),
+    [
+        ("sacctmgr -r show lostjobs", "sacctmgr -r show runawayjobs"),
+        ("sacctmgr -r show orphan", "sacctmgr -r show runawayjobs"),
+        ("sreport -n resv util", "sreport -n reservation util"),
+    ],
+)
+def test_other_names_mean_the_same(office, other, usual):
+    assert office.tries(f"flurm {other} 2>&1").stdout == office.tries(f"flurm {usual} 2>&1").stdout

@@ -91,3 +91,25 @@ def test_time_sets_the_unit_of_the_reports_that_follow(monkeypatch):
     monkeypatch.setattr(sreport, "run", lambda line, _: seen.append(line) or 0)
     assert run([], lambda: None) == 0
     assert seen == [["-t", "percent", "--", "cluster", "utilization"]]
+
+
+@pytest.mark.parametrize(
+    ("program", "text", "commands"),
+    [
+        ("scontrol", "o\ndet\nshow\nex\nshutdown", [["--oneliner", "--details", "--", "show"]]),
+        ("scontrol", "al\nHI\nverb\nd x", [["--all", "--hide", "--verbose", "--", "d", "x"]]),
+        ("sacctmgr", "read\nass\nlist", [["--readonly", "--associations", "--", "list"]]),
+        ("sreport", "loc\njob\ne\nuser", [["--local", "--", "job"]]),
+    ],
+)
+def test_a_word_that_stands_alone_may_be_shortened(monkeypatch, program, text, commands):
+    monkeypatch.setattr("sys.stdin", io.StringIO(text))
+    seen = []
+    assert prompt.serve(program, main.options_of(program), [], lambda line: seen.append(line) or 0) == 0
+    assert seen == commands
+
+
+@pytest.mark.parametrize("program", ["scontrol", "sacctmgr", "sreport"])
+@pytest.mark.parametrize(("word", "said"), [("he", "Usage: "), ("vers", main.VERSION_TEXT)])
+def test_so_may_help_and_version(capsys, program, word, said):
+    assert main.run(program, [word]) == 0 and capsys.readouterr().out.startswith(said)

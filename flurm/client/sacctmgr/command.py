@@ -31,6 +31,7 @@ OPTIONS = (
 Options = dict[str, str | None]
 _KINDS = (*THINGS, *books.BOOKS, "configuration", "resource", "runawayjobs")
 _ENTITIES = {name: name for name in _KINDS} | {"txn": "transaction"}
+_ENTITIES |= dict.fromkeys(("lostjobs", "orphanjobs"), "runawayjobs")
 _IN_DOCUMENTS = ("account", "association", "cluster", "qos", "tres", "user", "wckey")
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
@@ -47,7 +48,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         return prompt.serve("sacctmgr", OPTIONS, argv, lambda line: run(line, controller))
     options = table.options_of(given)
     try:
-        verb = table.named("".join(words[:1]), _VERBS, "command")
+        verb = _verb(words[0])
         kind = table.named("".join(words[1:2]), _ENTITIES, "entity") if verb == "list" else ""
     except ValueError as error:
         raise CommandError(f"sacctmgr: error: {error}") from error
@@ -79,6 +80,14 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             case _:
                 return _change(verb, words[1:], options, asked, controller())
     return 0
+
+
+def _verb(word: str) -> str:
+    """Nothing is deleted by a word so short that it may mean something else. Raises ValueError."""
+    verb, meant = table.named(word, _VERBS, "command"), [each for each in _VERBS if each.startswith(word.lower())]
+    if verb == "delete" and meant[1:]:
+        raise ValueError(f'"{word}" may be {" or ".join(meant)}')
+    return verb
 
 
 def _change(verb: str, words: list[str], options: Options, asked: Accounts, controller: Controller) -> int:

@@ -18,7 +18,7 @@ from flurm.client.scontrol import completing, entities, logs, power, reboot
 from flurm.client.scontrol.entities import asked, simple
 from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.pairs import at_most_one
-from flurm.client.scontrol.show import ENTITIES, Settings, ping, show
+from flurm.client.scontrol.show import ENTITIES, Settings, addresses, ping, show
 from flurm.client.shortened import Word, find, in_full
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.errno import errno_text
@@ -201,12 +201,13 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "del[ete]": entities.delete,
     "er[rnumstr]": _errnumstr,
     "fsd[ampeningfactor] fai[rsharedampeningfactor]": _fsdampeningfactor,
+    "getaddrs": addresses,
     "l[istpids]": partial(_list, "pids"),
     "listj[obs]": partial(_list, "jobs"),
     "lists[teps]": partial(_list, "steps"),
     "pid[info]": _pidinfo,
     "pin[g]": ping,
-    "pow[er]": power.switch,
+    "po[wer]": power.switch,
     "reb[oot] reboot_[nodes]": _reboot,
     "rec[onfigure]": _reconfigure,
     "sch[edloglevel]": logs.set_scheduler_level,

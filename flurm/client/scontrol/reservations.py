@@ -151,13 +151,13 @@ def _fetched(controller: Controller) -> list[ReservationInfo]:
         raise CommandError(f"slurm_load_reservations error: {error}") from error
 
 
-def show(which: str | None, controller: Controller, *, one_line: bool) -> int:
-    """Print all, or the one named; the exit status."""
+def show(which: str | None, controller: Controller, tell: Callable[[str], None], *, one_line: bool) -> int:
+    """Print all, or the one named, or `tell` that there is none; the exit status."""
     found = [each for each in _fetched(controller) if which in (None, each.name)]
     for each in found:
         print(join_lines([*_lines(each)], one_line=one_line), end="")
     if not found:
-        print(f"Reservation {which} not found" if which else _NONE)
+        tell(f"Reservation {which} not found" if which else _NONE)
     return int(bool(which) and not found)
 
 

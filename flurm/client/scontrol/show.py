@@ -14,7 +14,7 @@ from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
-from flurm.client.nodes import load_nodes
+from flurm.client.nodes import address_of, load_nodes
 from flurm.client.preemption import give_clusters_mode
 from flurm.client.scontrol import local, reservations, show_buffers, show_features
 from flurm.client.scontrol.show_cluster import node_text, partition_text, partitions_of
@@ -25,6 +25,7 @@ from flurm.client.squeue.chosen import JobSelector, named, parse_job_selectors
 from flurm.client.squeue.fields import STEP_NAMES
 from flurm.client.text_files import text_of
 from protocol.constants import NO_VAL, MessageType, ShowFlag
+from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand, fold, fold_sorted
 from protocol.messages import (
     BuildInfoResponse,
@@ -39,7 +40,7 @@ from protocol.messages import (
     StepInfoResponse,
 )
 
-__all__ = ["Settings", "ping", "show"]
+__all__ = ["Settings", "addresses", "ping", "show"]
 
 Ask = Callable[[], Controller]
 
@@ -52,7 +53,12 @@ class Settings(msgspec.Struct):
     all: bool = False
     verbose: bool = False
     options: dict[str, str | None] = {}
-    """For what they say of clusters and of FUTURE nodes."""
+    """For what they say of clusters, of FUTURE nodes and of being quiet."""
+
+    def tell(self, text: str) -> None:
+        """Say that there is nothing to show."""
+        if "quiet" not in self.options:
+            print(text)
 
 
 def show(words: list[str], settings: Settings, controller: Ask) -> int:
@@ -76,19 +82,24 @@ def _flags(settings: Settings) -> int:
     return int(ShowFlag.LOCAL | (ShowFlag.ALL if settings.all else 0) | (ShowFlag.DETAIL if settings.details else 0))
 
 
+def _failure(call: str, error: Refused, settings: Settings) -> CommandError:
+    is_untold = "quiet" in settings.options and error.number == Errno.ESLURM_INVALID_JOB_ID
+    return CommandError("" if is_untold else f"{call} error: {error}")
+
+
 def _jobs(which: str | None, settings: Settings, controller: Ask) -> int:
     selector = _selector(which)
     try:
         found = _load_jobs(selector, settings, controller())
     except Refused as error:
-        raise CommandError(f"slurm_load_jobs error: {error}") from error
+        raise _failure("slurm_load_jobs", error, settings) from error
     if selector is not None:
         found = list(named(found, [selector]))
     if not found:
         if selector is not None:
-            print(f"Job {which} not found")
+            settings.tell(f"Job {which} not found")
             return 1
-        print("No jobs in the system")
+        settings.tell("No jobs in the system")
     threads = _threads(controller()) if settings.details and found else {}
     for job in found:
         text = job_text(job, time.time(), one_line=settings.one_line, details=settings.details, threads=threads)
@@ -100,7 +111,7 @@ def _load_jobs(selector: JobSelector | None, settings: Settings, controller: Con
     options, flags = settings.options, _flags(settings)
     every_copy = "sibling" in options or "SCONTROL_SIBLING" in os.environ
     if selector is not None:
-        is_local = "local" in options or "clusters" in options
+        is_local = "local" in options or "clusters" in options or "SCONTROL_LOCAL" in os.environ
         return federation.job(selector.job_id, controller, flags, is_local=is_local, every_copy=every_copy)
     members = clusters.with_siblings(controller) if clusters.wants_federation("scontrol", options, controller) else []
     asked, kind = JobInfoRequest(show_flags=flags), MessageType.REQUEST_JOB_INFO
@@ -144,12 +155,12 @@ def _steps(which: str | None, settings: Settings, controller: Ask) -> int:
         asked = StepInfoRequest(step_id=step_id, show_flags=_flags(settings))
         found = controller().fetch(StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, asked).job_steps
     except Refused as error:
-        raise CommandError(f"slurm_get_job_steps error: {error}") from error
+        raise _failure("slurm_get_job_steps", error, settings) from error
     if not found:
         if step_id.step_id != NO_VAL:
-            print(f"Job step {which} not found")
+            settings.tell(f"Job step {which} not found")
             return 1
-        print("No job steps in the system")
+        settings.tell("No job steps in the system")
     for each in found:
         sys.stdout.write(step_text(each, one_line=settings.one_line))
     return 0
@@ -167,7 +178,7 @@ def _nodes(which: str | None, settings: Settings, controller: Ask) -> int:
     status = 0
     for name in _expanded(which) if which else by_name:
         if (node := by_name.get(name)) is None:
-            print(f"Node {name} not found")
+            settings.tell(f"Node {name} not found")
             status = 1
             continue
         sys.stdout.write(node_text(node, member.get(name, []), one_line=settings.one_line))
@@ -196,10 +207,10 @@ def _partitions(which: str | None, settings: Settings, controller: Ask) -> int:
     if which is not None:
         found = [part for part in found if part.name == which]
         if not found:
-            print(f"Partition {which} not found")
+            settings.tell(f"Partition {which} not found")
             return 1
     elif not found:
-        print("No partitions in the system")
+        settings.tell("No partitions in the system")
     for part in found:
         sys.stdout.write(partition_text(part, one_line=settings.one_line))
     return 0
@@ -237,6 +248,22 @@ def ping(words: list[str], controller: Ask) -> int:
             state = "DOWN"
         print(f"Slurmctld({role}) at {name} is {state}")
     return 0 if up else 1
+
+
+def addresses(words: list[str], controller: Ask) -> int:
+    """`getaddrs NODES`: where their daemons listen."""
+    if len(words) != 1:
+        raise CommandError("one argument required for keyword:getaddrs")
+    status = 0
+    for name in _expanded(words[0]):
+        try:
+            host, port = address_of(controller(), name)
+        except Refused as error:
+            print(f"scontrol: error: no address of {name}: {error}", file=sys.stderr)
+            status = 1
+        else:
+            print(f"{name}: {host}:{port}")
+    return status
 
 
 def _hostnames(which: str | None) -> int:
@@ -286,7 +313,7 @@ def _topology(which: str | None, settings: Settings, controller: Ask) -> int:
 
 
 def _reservations(which: str | None, settings: Settings, controller: Ask) -> int:
-    return reservations.show(which, controller(), one_line=settings.one_line)
+    return reservations.show(which, controller(), settings.tell, one_line=settings.one_line)
 
 
 _HERE: dict[str, Callable[[str | None], int]] = {

@@ -38,7 +38,7 @@ _OTHER_NAMES = {
     "overcommitted": "OverComm", "planneddown": "PLNDDown", "reserved": "Planned", "reservationid": "Id",
     "cpucount": "TRESCount",
 }  # fmt: skip
-_OTHER_REPORTS = {"topuser": "TopUsage", "topusers": "TopUsage"}
+_OTHER_REPORTS = {"resv": "reservation", "topuser": "TopUsage", "topusers": "TopUsage"}
 _BY_USER = "cluster,login,proper,account"
 _RULE = "-" * 80
 
@@ -124,7 +124,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         return prompt.serve("sreport", OPTIONS, argv, lambda line: run(line, controller))
     options, (area, name) = table.options_of(given, "clusters", "tres"), [*words, "", ""][:2]
     with accounts("sreport", controller()) as asked:
-        kind = table.named(_OTHER_REPORTS.get(name.lower(), name), table.named(area, REPORTS, "report"), "report")
+        reports = table.named(_OTHER_REPORTS.get(area.lower(), area), REPORTS, "report")
+        kind = table.named(_OTHER_REPORTS.get(name.lower(), name), reports, "report")
         is_wide = clusters.wants_federation("sreport", options, controller())
         question = Question(asked, options, words[2:], kind.words.split(), asked.federation() if is_wide else None)
         title, made = kind.title.format(question.count("topcount", 10)), kind.make(question)
