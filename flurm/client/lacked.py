@@ -4,7 +4,7 @@ Each is refused as such: its user has made no slip, and it must not pass for the
 would. tests/client/test_lacked.py holds that Slurm's commands have no further ones.
 """
 
-__all__ = ["LACKED"]
+__all__ = ["LACKED", "LACKED_LETTERS", "LACKED_VARIABLES"]
 
 _OF_JOBS = (
     "consolidate-segments", "container-id", "container-type", "mem-update", "resources", "resv-ports", "segment",
@@ -22,3 +22,13 @@ LACKED: dict[str, tuple[str, ...]] = {
     ),
     "strigger": ("front_end",),
 }  # fmt: skip
+LACKED_LETTERS = {"sbcast": "FwZ", "srun": "TZ"}
+_VARIABLES_OF_JOBS = ("CONSOLIDATE_SEGMENTS", "CONTAINER_ID", "CONTAINER_TYPE", "SEGMENT_SIZE", "SPREAD_SEGMENTS")
+LACKED_VARIABLES: dict[str, tuple[str, ...]] = {
+    "salloc": tuple(f"SALLOC_{each}" for each in _VARIABLES_OF_JOBS),
+    "sbatch": tuple(f"SBATCH_{each}" for each in _VARIABLES_OF_JOBS),
+    "sbcast": ("SBCAST_SEND_LIBS",),
+    "srun": ("SLURM_RESV_PORTS", "SLURM_SEND_LIBS", "SRUN_CONTAINER_ID", "SRUN_CONTAINER_TYPE", "SRUN_SEGMENT_SIZE"),
+}
+"""What stands for those that change what a job gets. They are warned of, not refused: a profile may set them for
+another cluster."""

@@ -16,7 +16,8 @@ from flurm.client import plugins
 from flurm.client.errors import CommandError, NotSetUp
 from flurm.client.help import ABOUT, help_text, inquiry, options_of
 from flurm.client.hints import for_people
-from flurm.client.options import UsageError, parse
+from flurm.client.lacked import LACKED_VARIABLES
+from flurm.client.options import UsageError, parse, says_no
 from flurm.client.version import VERSION_TEXT
 from flurm.collector import spare_the_collector
 from flurm.streams import BROKEN_PIPE, INTERRUPTED, to_the_end, told_of_output
@@ -62,6 +63,7 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
                 return 0
             if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
                 _check_time_format(name, wanted)
+            _warn_of_variables(name)
             status: int = import_module(f"flurm.client.{name}.command").run(argv, controller)
             sys.stdout.flush()
             return status
@@ -107,6 +109,12 @@ def _without_config(name: str, argv: list[str]) -> list[str]:
         os.environ["FLURM_CONF"] = os.path.abspath(path)  # noqa: PTH100
         return _without_config(name, [*argv[:at], *rest])
     return argv
+
+
+def _warn_of_variables(name: str) -> None:
+    for variable in LACKED_VARIABLES.get(name, ()):
+        if not says_no(os.environ.get(variable) or "no"):
+            print(f"{name}: Warning: {variable} does not count: FLURM's {name} has no such option", file=sys.stderr)
 
 
 def _check_time_format(name: str, wanted: str) -> None:

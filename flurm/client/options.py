@@ -13,7 +13,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from flurm.client.hints import meant
-from flurm.client.lacked import LACKED
+from flurm.client.lacked import LACKED, LACKED_LETTERS
 
 __all__ = ["DOCUMENTS", "Argument", "Option", "UsageError", "flag", "maybe", "parse", "says_no", "shows_all", "takes"]
 
@@ -119,7 +119,7 @@ class _Parser:
 
     def _shortened(self, name: str, text: str) -> Option:
         if name in LACKED.get(self.program, ()):
-            raise self._error(f"option '--{name}' is one that Slurm's {self.program} has and FLURM's has not")
+            raise self._lacked(f"--{name}")
         found = [each for each in self.longs if each.startswith(name)]
         if not found:
             hint = meant(f"--{name}", (f"--{each}" for each in self.longs))
@@ -133,6 +133,8 @@ class _Parser:
         while letters:
             letter, letters = letters[0], letters[1:]
             option = self.shorts.get(letter)
+            if letter in LACKED_LETTERS.get(self.program, ""):
+                raise self._lacked(f"-{letter}")
             if option is None:
                 raise self._error(f"invalid option -- '{letter}'")
             if option.argument is Argument.NONE:
@@ -145,6 +147,9 @@ class _Parser:
                 value = words.pop(0)
             self.given.append((option.dest, value))
             return
+
+    def _lacked(self, option: str) -> UsageError:
+        return self._error(f"option '{option}' is one that Slurm's {self.program} has and FLURM's has not")
 
     def _error(self, text: str) -> UsageError:
         return UsageError(f'{self.program}: {text}\nTry "{self.program} --help" for more information')

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from flurm.client.help import options_of
-from flurm.client.lacked import LACKED
+from flurm.client.lacked import LACKED, LACKED_LETTERS
 from flurm.client.main import COMMANDS
 from flurm.client.options import UsageError, parse
 from tests.slurm import roots
@@ -21,9 +21,16 @@ def test_one_that_is_lacked_is_no_slip_and_no_beginning_of_another(name, word):
         parse(name, options_of(name), [word])
 
 
+@pytest.mark.parametrize(("name", "word"), [("srun", "-lT4"), ("srun", "-Z"), ("sbcast", "-w")])
+def test_nor_is_its_letter(name, word):
+    with pytest.raises(UsageError, match=f"option '-[TZw]' is one that Slurm's {name} has and FLURM's"):
+        parse(name, options_of(name), [word])
+
+
 @pytest.mark.parametrize("name", LACKED)
 def test_none_is_called_lacked_that_is_there(name):
     assert {long for each in options_of(name) for long in each.longs}.isdisjoint(LACKED[name])
+    assert {each.short for each in options_of(name)}.isdisjoint(LACKED_LETTERS.get(name, ""))
 
 
 @thorough_only

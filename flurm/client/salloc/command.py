@@ -56,7 +56,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         typed.append(given)
     given = [each for part in typed for each in part]
     plugins.present().settle(given)
-    voice = Voice("salloc", "quiet" in dict(given), "verbose" in dict(given))
+    voice = Voice("salloc", "quiet" in dict(given), "verbose" in dict(given + from_environment(os.environ, OPTIONS)))
     every = _options_by_part(typed, voice)
     options = {name: value for part in every[::-1] for name, value in part.items()}
     jobs = [described(each, "no-shell" if "no_shell" in options else "interactive", argv, voice) for each in every]

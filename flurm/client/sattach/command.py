@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 
 from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.client.errors import Refused, with_exit_variables
 from flurm.client.options import flag, parse, takes
 from flurm.client.sbatch.request import Options
 from flurm.client.steps import ends, terminal
@@ -43,6 +43,7 @@ _OF_MISHAPS = range(errno.EPERM + 1, Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
 is told of no tasks, as by Slurm's sattach."""
 
 
+@with_exit_variables()
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the step's tasks."""
     given, operands = parse("sattach", OPTIONS, argv)

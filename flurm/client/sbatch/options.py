@@ -43,7 +43,7 @@ _OF_SBATCH = (
     takes("tres_per_task", variable="SBATCH_TRES_PER_TASK"),
     takes("uid"),
     flag("usage"),
-    flag("verbose", "v"),
+    flag("verbose", "v", variable="SBATCH_DEBUG"),
     flag("version", "V"),
     flag("wait", "W", variable="SBATCH_WAIT"),
     takes("wrap"),
@@ -55,8 +55,10 @@ OPTIONS = tuple(sorted((*(field.option for field in JOB_FIELDS if field.option),
 def from_environment(environment: Mapping[str, str], options: Sequence[Option] = OPTIONS) -> Given:
     """The options that variables stand for. An empty one counts where the option needs no argument; one that says no
     leaves a switch off."""
-    found: Given = [(SWITCH_WAIT, environment["SBATCH_WAIT4SWITCH"])] if environment.get("SBATCH_WAIT4SWITCH") else []
+    found: Given = []
     for option in options:
+        if option.dest == "switches" and (wait := environment.get(option.variable.replace("REQ_", "WAIT4"))):
+            found.append((SWITCH_WAIT, wait))
         set_ = next((name for name in option.variable.split() if name in environment), None)
         if set_ and _counts(set_, environment[set_], option.argument):
             found.append((option.dest, environment[set_] or None))

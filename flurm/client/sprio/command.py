@@ -125,7 +125,7 @@ def _format(options: Mapping[str, str | None], weights: dict[str, Any]) -> str:
         usual = re.sub(r" %\.\d+[SN]", "", usual).translate(str.maketrans("YABFJPQT", "yabfjpqt"))
         usual = re.sub(r"%\.(\d+[yabfjpqt])", r"%\1", usual)
     usual = usual.replace("%9r", "%9r %.8c") if _shows_siblings(options) else usual
-    return options.get("format") or os.environ.get("SPRIO_FORMAT") or usual
+    return options.get("format") or ("long" not in options and os.environ.get("SPRIO_FORMAT")) or usual
 
 
 def _field(letter: str) -> Field:

@@ -19,6 +19,7 @@ from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused, with_exit_variables
 from flurm.client.sbatch.command import foretell
+from flurm.client.sbatch.options import from_environment
 from flurm.client.srun import launch, mpi, parts, step, whole
 from flurm.client.srun.files import Share
 from flurm.client.srun.heir import Heir
@@ -52,7 +53,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     written = parts.read(argv)
     given = [each for part in written for each in part.given]
     plugins.present().settle(given)
-    voice = Voice("srun", "quiet" in dict(given), "verbose" in dict(given))
+    voice = Voice("srun", "quiet" in dict(given), "verbose" in dict(given + from_environment(os.environ, OPTIONS)))
     written = parts.agreed(written, voice)
     options = in_force(written[0].given)
     if options.get("mpi") == "list":

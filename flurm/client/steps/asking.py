@@ -21,7 +21,7 @@ _OF_SCRIPTS = {"array", "batch", "error", "input", "kill_on_invalid_dep", "no_re
 _OF_BOTH = (
     maybe("immediate", "I", variable="SBATCH_IMMEDIATE"),
     flag("quiet", "Q"),
-    flag("verbose", "v"),
+    flag("verbose", "v", variable="SBATCH_DEBUG"),
     takes("tres_bind"),
     takes("tres_per_task"),
     maybe("x11"),
