@@ -57,9 +57,8 @@ def options_of(name: str) -> tuple[Option, ...]:
 def inquiry(name: str, argv: list[str], more: tuple[Option, ...] = ()) -> str | None:
     """Which of help and version is asked for anywhere among the options, of which a site has `more`: then the command
     is to do nothing else. For squeue and a few others -h is an option of their own."""
-    if (first := next((each for each in _AS_COMMANDS if each.is_meant("".join(argv[:1]))), None)) and _vocabulary_of(
-        name
-    ):
+    first = next((each for each in _AS_COMMANDS if each.is_meant("".join(argv[:1]))), None)
+    if first and _vocabulary_of(name):
         return first.full
     own = options_of(name) + more
     letters = {each.short for each in own if each.dest not in _INQUIRIES}
