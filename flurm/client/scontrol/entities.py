@@ -26,7 +26,7 @@ from protocol.schema import Record
 
 __all__ = ["asked", "create", "delete", "simple", "update"]
 
-_RESERVATION, _PARTITION = Word("ReservationName", 3), Word("PartitionName", 3)
+_RESERVATION, _PARTITION, _NODE = Word("ReservationName", 3), Word("PartitionName", 3), Word("NodeName", 3)
 _UPDATES = {
     NodeUpdate: MessageType.REQUEST_UPDATE_NODE,
     PartitionUpdate: MessageType.REQUEST_UPDATE_PARTITION,
@@ -95,7 +95,7 @@ def delete(words: list[str], controller: Callable[[], Controller]) -> int:
     if _PARTITION.is_meant(key):
         failure = f"delete_partition {words[0]}"
         return simple(controller(), MessageType.REQUEST_DELETE_PARTITION, PartitionDelete(names), failure)
-    if key.lower() != "nodename":
+    if not _NODE.is_meant(key):
         raise CommandError(f"scontrol: error: Invalid deletion entity: {' '.join(words[:1])}")
     record = NodeUpdate(node_names=names)
     asked(controller(), MessageType.REQUEST_DELETE_NODE, record, f"delete_node {words[0]}")

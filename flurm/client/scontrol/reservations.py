@@ -120,7 +120,7 @@ _KEYS: dict[str, Setter] = {
     "St[artTime]": _read("start_time", lambda pair: parse_moment(pair.value, time.time())),
     "E[ndTime]": _read("end_time", lambda pair: parse_moment(pair.value, time.time())),
     "NodeC[nt] NodeCount": _read("node_cnts", lambda pair: _counts(pair.value)),
-    "CoreC[nt] CoreCount": _read("core_cnts", lambda pair: _counts(pair.value)),
+    "CoreC[nt] CoreCount CPUC[nt] CPUCo[unt]": _read("core_cnts", lambda pair: _counts(pair.value)),
     "Fe[atures]": text("features"),
     "L[icenses]": text("licenses"),
     "P[artitionName]": text("partition"),
