@@ -60,7 +60,7 @@ def chosen(wanted: str, columns: Iterable[Column], by_name: Iterable[Column] = (
                 raise ValueError(
                     f'Invalid width of {name}: "{width}"; expected a number, as in {name}%20 or {name}%-20'
                 )
-            column = named(others.get(name.lower(), name), known, "field requested")
+            column = named(_title_for(name, known, others), known, "field requested")
             found.append(column._replace(width=max(-9999, min(int(width), 9999))) if width else column)
     return found
 
@@ -88,6 +88,13 @@ def show(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, s
 def titles(columns: Iterable[Column], width: int = 19) -> NameList:
     """Which there are, for `-e`."""
     return NameList("helpformat", sorted((each.title for each in columns), key=str.lower), 4, width, "e")
+
+
+def _title_for(name: str, known: Iterable[str], others: Mapping[str, str]) -> str:
+    """A further name may be shortened too, where no title begins so; the shortest that fits is meant."""
+    if (typed := name.lower()) in others or any(each.lower().replace(" ", "").startswith(typed) for each in known):
+        return others.get(typed, name)
+    return next((others[each] for each in sorted(others, key=len) if each.startswith(typed)), name)
 
 
 def _fitted(text: str, width: int, mark: str) -> str:

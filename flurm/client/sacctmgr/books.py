@@ -14,6 +14,7 @@ from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, moment, parts, uid_of, unquoted
 from flurm.client.accounting.table import Column
 from flurm.client.scontrol.reservations import flags_text
+from flurm.client.shortened import words as shortened
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag
 from protocol.constants import DbdMessageType as Dbd
@@ -127,6 +128,7 @@ _OF_TRANSACTIONS = (
 _CLUSTERS: dict[str, Filter] = {"clusters": ("cluster_list", parts)}
 _NAMES: dict[str, Filter] = {"names": ("name_list", parts), "ids": ("id_list", parts)}
 _TIMES: dict[str, Filter] = {"start": ("time_start", moment), "end": ("time_end", moment)}
+_DELETED: dict[str, Filter] = {"withdeleted": ("with_deleted", lambda _: 1)}
 BOOKS = {
     "event": Book(
         Dbd.DBD_GET_EVENTS,
@@ -177,7 +179,7 @@ BOOKS = {
             "action": ("action_list", _each(_action)),
             "actor": ("actor_list", parts),
             "users": ("user_list", parts),
-            "withassoc": ("with_assoc_info", lambda _: 1),
+            "withassocinfo": ("with_assoc_info", lambda _: 1),
             **_CLUSTERS,
             **_TIMES,
         },
@@ -187,14 +189,14 @@ BOOKS = {
     "tres": Book(
         Dbd.DBD_GET_TRES,
         lambda _: wire.DbTresCond(),
-        {"type": ("type_list", parts), **_NAMES},
+        {"type": ("type_list", parts), **_NAMES, **_DELETED},
         lambda _: (field("Type", 8, "type"), field("Name", 15, "name"), field("ID", 6, "id")),
         "type,name,id",
     ),
     "wckey": Book(
         Dbd.DBD_GET_WCKEYS,
         lambda _: wire.DbWckeyCond(),
-        {**_NAMES, **_CLUSTERS, "users": ("user_list", parts)},
+        {**_NAMES, **_CLUSTERS, "users": ("user_list", parts), **_DELETED},
         lambda _: (
             field("WCKey", 10, "name"),
             field("Cluster", 10, "cluster"),
@@ -205,7 +207,7 @@ BOOKS = {
     ),
 }
 _OF_CLUSTER_EVENTS = "cluster,tres,start,end,clusternodes"
-_SWITCHES = ("all_clusters", "all_time", "withassoc")
+_SWITCHES = [*shortened("all_c[lusters] all_t[ime] witha[ssocinfo] withd[eleted]")]
 _OTHER_NAMES = {"start": "TimeStart", "end": "TimeEnd", "timestamp": "Time", "associations": "Assocs"}
 
 
@@ -213,7 +215,7 @@ def read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
     """The request, and the format that is given. A filter that comes again names more."""
     cond, formats, said = book.begin(asked), [], dict[str, Any]()
     for word in (each for each in words if each.lower() != "where"):
-        is_bare = "=" not in word and word.lower() not in _SWITCHES
+        is_bare = "=" not in word and not any(each.is_meant(word) for each in _SWITCHES)
         key, _, text = (next(iter(book.filters)), "", word) if is_bare else word.partition("=")
         if chosen := table.named(key, {"format": None, **book.filters}, "option"):
             name, value = chosen[0], chosen[1](unquoted(text))

@@ -18,6 +18,7 @@ _FILTERS = {"jobid": "jobs", "cluster": "clusters"}
 _NOTES = {
     "comment": "derived_es", "admincomment": "admin_comment", "systemcomment": "system_comment",
     "derivedexitcode": "derived_ec", "newwckey": "wckey", "extra": "extra",
+    "derivedec": "derived_ec", "derivedexitstring": "derived_es", "derivedes": "derived_es",
 }  # fmt: skip
 
 

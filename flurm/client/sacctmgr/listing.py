@@ -88,8 +88,8 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
     of_qos = [each for each in OF_QOS if (each.title or each.word) not in taken and "all" not in wanted.split(",")]
     columns += [table.Column(each.title or each.word, each.width, lambda _: None) for each in of_qos]  # as Slurm's
     borrowed = _PER_USER if said.kind == "qos" else ()
-    titled = [each for each in (*of_qos, *own, *of_places, *borrowed) if each.title]
-    words = {word.lower(): each.title.replace(" ", "") for each in titled for word in each.words}
+    values = (*of_qos, *own, *of_places, *borrowed)
+    words = {word.lower(): (each.title or each.word).replace(" ", "") for each in values for word in each.words}
     by_name = [_column(each, 0, said) for each in borrowed] + (_of_spans(said) if of_places else [])
     chosen = table.chosen(wanted, columns, by_name, **words, coordinators="CoordAccounts", acct="Account")
     table.show(chosen, _rows(said, things, has_places), options)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, parts, unquoted
 from flurm.client.sacctmgr.values import COUNT
+from flurm.client.shortened import Word
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NO_VAL16
 from protocol.constants import DbdMessageType as Dbd
@@ -40,6 +41,7 @@ _COLUMNS = (
     table.Column("Flags", 20, lambda each: "Absolute" if each.flags & ResourceFlag.ABSOLUTE else None),
 )
 _SIGNED_FLAGS = {"flags+": ResourceFlag.ADD, "flags-": ResourceFlag.REMOVE}
+_WITH_CLUSTERS, _WITH_DELETED = Word("withclusters", 5), Word("withdeleted", 5)
 _USUAL = "name,server,type,count,allocated,servertype"
 
 
@@ -50,9 +52,10 @@ def is_meant(word: str) -> bool:
 
 def show(words: list[str], asked: Accounts, options: Mapping[str, str | None]) -> None:
     """Print those that are meant; `withclusters`: a line for each cluster. Raises ValueError."""
-    rest = [word for word in words if not (len(word) > 4 and "withclusters".startswith(word.lower()))]
+    rest = [word for word in words if not (_WITH_CLUSTERS.is_meant(word) or _WITH_DELETED.is_meant(word))]
     cond, _ = _read("list", rest, asked)
-    cond.with_clusters = int(rest != words or bool(cond.cluster_list))
+    cond.with_clusters = int(any(map(_WITH_CLUSTERS.is_meant, words)) or bool(cond.cluster_list))
+    cond.with_deleted = int(any(map(_WITH_DELETED.is_meant, words)))
     wanted = ",".join(filter(None, cond.format_list or ())) or _USUAL + ",cluster,allowed" * cond.with_clusters
     columns = table.chosen(wanted, _COLUMNS, allocated="%Allocated", allowed="%Allowed", description="Descr")
     found = sorted(asked.items(Dbd.DBD_GET_RES, cond), key=lambda each: each.id)
@@ -129,7 +132,7 @@ def _read(verb: str, words: list[str], asked: Accounts) -> tuple[wire.DbResCond,
             if word.lower() == "set" and verb in ("delete", "list"):
                 raise ValueError(f"`set` does not go with {verb}")
             known = _VALUES if (word.lower(), verb) == ("set", "modify") else before_set
-        elif not parts(text) or (known is _VALUES and key.lower() in _FILTERS):
+        elif not parts(text) or (known is _VALUES and any(each.startswith(key.lower()) for each in _FILTERS)):
             raise ValueError(f"{key}= goes before `set`" if parts(text) else f"{key}= names nothing")
         elif known is _VALUES and key.lower() in _SIGNED_FLAGS:
             wish.flags = _value("flags", text, asked) | _SIGNED_FLAGS[key.lower()]

@@ -51,6 +51,8 @@ _BY_VALUE = {
 _NEW_NAME = v.Value("NewName", "name")
 _NEVER_EMPTY = ("parent_acct", "flags", "default_acct", "name")
 """Where no value at all is a slip; it takes a list of QOS or a federation away."""
+_STEMS = ("c", "default", "fe", "grp", "max", "min", "p", "preemp", "usage")
+"""Several keys begin with each, so it takes more than that to set one."""
 _WISHES = (
     "witha[ssociations] withc[oordinators] withf[ederation] withd[eleted] withs[ubaccounts] withr[awqoslevel] "
     "onlyd[efaults] woli[mits] wopl[imits] wopi[nfo]"
@@ -71,7 +73,9 @@ class Sentence:
     """Values count only where things are added, and behind `set`. Raises ValueError."""
 
     def __init__(self, verb: str, words: list[str], asked: Accounts) -> None:
-        self.kind = named("".join(words[:1]), {name: name for name in THINGS}, "entity")
+        self.kind = named(entity := "".join(words[:1]), {name: name for name in THINGS}, "entity")
+        if verb != "list" and entity.lower() == "c":
+            raise ValueError(f'"{entity}" may be cluster or coordinator')
         self.asked, self.thing = asked, THINGS[self.kind]
         self.record, self.limits = self.thing.record(), wire.DbAssocMembers()
         self.which: dict[str, list[Any]] = {}
@@ -89,11 +93,14 @@ class Sentence:
             elif verb == "list" and (wish := self._wish(word)):
                 self.wishes.add(wish)
             else:
-                key, _, text = word.partition("=") if "=" in word else ("names", "", word)
+                key, _, text = word.partition("=") if "=" in word else (self._key_of_bare(word), "", word)
                 self._take(key, text, chooses=not sets, sets=verb == "add" or (sets and verb == "modify"))
 
+    def _key_of_bare(self, word: str) -> str:
+        return "ids" if self.kind == "association" and word.replace(",", "").isdecimal() else "names"
+
     def _wish(self, word: str) -> str | None:
-        wishes = _WISHES + " tree" * (self.kind in ("account", "association"))
+        wishes = _WISHES + " tree" * (self.kind in ("account", "association", "federation"))
         return next((each.full for each in shortened(wishes) if each.is_meant(word)), None)
 
     def _take(self, key: str, typed: str, *, chooses: bool, sets: bool) -> None:
@@ -106,6 +113,8 @@ class Sentence:
         if sets and self._is_change and self.kind == "user":
             known[_NEW_NAME.word] = _NEW_NAME
         found = named(key.rstrip("+-"), known, "option")
+        if isinstance(found, v.Value) and _is_vague(key.rstrip("+-"), found.word):
+            raise ValueError(f"{key}= is too short to tell what to set: write more, as in {found.word}=")
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
             raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
         if isinstance(found, v.Value) and not parts(text) and (sign or self._needs_text(found)):
@@ -170,3 +179,7 @@ class Sentence:
     def _ids(self, word: str) -> list[Any] | None:
         """Of the QOS that it names."""
         return [str(self.asked.id_of("qos", each)) for each in self.which.get(word, ())] or None
+
+
+def _is_vague(key: str, word: str) -> bool:
+    return any(stem.startswith(key.lower()) and word.lower().startswith(stem) for stem in _STEMS)

@@ -61,6 +61,11 @@ def _read(words: list[str], asked: Accounts) -> Sentence:
     said = Sentence("modify", [word for word in words if not is_meant([word])], asked)
     if said.kind not in ("account", "user", "qos") or said.thing.names not in said.which:
         raise ValueError("name the accounts, users or QOS whose usage is reset")
+    part = "where"
+    for word in map(str.lower, words):
+        part = word if word in ("set", "where") else part
+        if is_meant([word]) and part != "set":
+            raise ValueError("RawUsage=0 goes behind `set`")
     if any(unquoted(word[len(_KEY) :]) != "0" for word in words if is_meant([word])):
         raise ValueError("RawUsage can only be set to 0")
     if said.record != said.thing.record() or said.limits != wire.DbAssocMembers():

@@ -41,6 +41,9 @@ _QOS_FLAGS = {
     "PartitionTimeLimit": QosFlag.PART_TIME_LIMIT, "RequiresReservation": QosFlag.REQ_RESV, "NoDecay": QosFlag.NO_DECAY,
     "UsageFactorSafe": QosFlag.USAGE_FACTOR_SAFE, "Relative": QosFlag.RELATIVE,
 }  # fmt: skip
+_ENDINGS = (
+    ("PerUser", "PU"), ("PerAccount", "PA"), ("PerAccount", "PerAcct"), ("PerJob", "PJ"), ("PerNode", "PN"),
+)  # fmt: skip
 _CLASSIFIED = 0x100
 _CLASSES = {each.name.title(): int(each) for each in ClusterClass}
 _PREEMPT_MODES = {"cluster": 0} | {
@@ -196,7 +199,8 @@ class Value(NamedTuple):
     @property
     def words(self) -> tuple[str, ...]:
         """Those by which it is set."""
-        return self.word, self.title or self.word, self.word.replace("PerUser", "PU").replace("PerAccount", "PA")
+        short = (self.word.removesuffix(end) + its for end, its in _ENDINGS if self.word.endswith(end))
+        return self.word, self.title or self.word, *short
 
     def put(self, record: Any, value: object) -> None:
         """Set it; amounts and lists add up, as in GrpCPUs=4 GrpNodes=2 and QOS+=high QOS-=low. Raises ValueError."""

@@ -94,9 +94,9 @@ REPORTS = {
             Usage.by_account, "cluster,account,login,proper", "used,energy")),
         "UserUtilizationByAccount": Kind("Cluster/User/Account Utilization", "users accounts tree group", _of_usage(
             Usage.by_user, _BY_USER, "used,energy")),
-        "UserUtilizationByWCKey": Kind("Cluster/User/WCKey Utilization", "users wckeys", _of_usage(
+        "UserUtilizationByWCKey": Kind("Cluster/User/WCKey Utilization", "wckeys users withdeleted", _of_usage(
             Usage.by_user_and_wckey, "cluster,login,proper,wckey")),
-        "WCKeyUtilizationByUser": Kind("Cluster/WCKey/User Utilization", "users wckeys", _of_usage(
+        "WCKeyUtilizationByUser": Kind("Cluster/WCKey/User Utilization", "wckeys users withdeleted", _of_usage(
             Usage.by_wckey, "cluster,wckey,login,proper")),
     },
     "job": {

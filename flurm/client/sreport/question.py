@@ -11,6 +11,7 @@ from typing import Any
 from flurm.accounting.periods import day_of
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, moment, parts
+from flurm.client.shortened import Word
 from flurm.client.sreport.units import UNITS
 from protocol import messages as wire
 
@@ -19,7 +20,9 @@ __all__ = ["Question", "Row"]
 Row = dict[str, Any]
 """Values by the titles of their columns."""
 _OF_ALL = ("start", "end", "clusters", "format", "all_clusters")
-_SWITCHES = ("all_clusters", "tree", "group", "flatview", "acctasparent", "printjobcount")
+_SWITCHES = dict.fromkeys(("tree", "group", "flatview", "acctasparent", "printjobcount"), 4)
+_SWITCHES |= {"all_clusters": 3, "withdeleted": 5}
+"""Bare words that are no names, from so many letters on."""
 _HOUR_S = 3600
 
 
@@ -89,7 +92,7 @@ def _said(words: Sequence[str], own: Sequence[str]) -> dict[str, str]:
         key, equals, value = word.partition("=")
         if equals:
             key = table.named(key, {each: each for each in known if each not in _SWITCHES}, "option")
-        elif switch := next((each for each in _SWITCHES if len(word) > 3 and each.startswith(word.lower())), None):
+        elif switch := next((each for each, least in _SWITCHES.items() if Word(each, least).is_meant(word)), None):
             key = table.named(switch, {each: each for each in known}, "option")
         else:
             key, value = own[0], word
