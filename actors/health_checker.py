@@ -17,7 +17,7 @@ from actors.environment import ControllerEnvironment
 from actors.names import CONSENSUS, JOB_MANAGER, NODE_MANAGER, SCHEDULER, STATE_MANAGER
 from flurm.core.nodes.equipment import unconfined
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import Job
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
@@ -98,10 +98,11 @@ class HealthChecker(GenServer[ControllerEnvironment]):
 def census(
     cluster: Cluster | None, hidden_nodes: int = 0, hides: Callable[[Job], bool] | None = None
 ) -> dict[str, Any]:
-    """Counts of nodes and jobs as /health shows them; without a mask of nodes, and some jobs."""
+    """Counts of nodes and jobs as /health shows them; without FUTURE nodes, a mask of others, and some jobs."""
     if cluster is None:
         return NO_FIGURES
-    nodes = [node for node in cluster.nodes.values() if not (hidden_nodes and hidden_nodes >> node.index & 1)]
+    present = (node for node in cluster.nodes.values() if node.state is not NodeState.FUTURE)
+    nodes = [node for node in present if not (hidden_nodes and hidden_nodes >> node.index & 1)]
     active = map(cluster.jobs.__getitem__, cluster.active)
     running = sum(1 for job in active if job.state is JobState.RUNNING and not (hides and hides(job)))
     pending = len(cluster.pending) - (sum(hides(cluster.jobs[each]) for each in cluster.pending) if hides else 0)

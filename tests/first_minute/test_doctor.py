@@ -18,6 +18,8 @@ from msgspec.structs import replace
 from flurm.cli.doctor import clocks, cluster, machine, names, place
 from flurm.cli.status import page_of
 from flurm.config import Machine, load
+from protocol.constants import NodeState, NodeStateFlag
+from protocol.messages import NodeInfo
 from tests.application.controllers import write_config
 from tests.core.site import configured
 from tests.ports import free_ports
@@ -89,6 +91,13 @@ def test_right_after_a_start_the_controllers_own_node_is_waited_for(doctor, flur
 def test_nodes_that_do_not_answer_are_named(doctor, served):
     said = doctor("cluster", "warning", "--config", served)
     assert "2 of 2 nodes take no jobs: n1, n2" in said and "register-test n1" in said
+
+
+def test_a_node_that_powers_up_takes_jobs_and_one_that_fails_takes_none(monkeypatch):
+    flags = {"c1": NodeStateFlag.POWERING_UP | NodeStateFlag.NO_RESPOND, "n1": NodeStateFlag.FAIL}
+    nodes = [NodeInfo(name=name, node_state=NodeState.IDLE | its) for name, its in flags.items()]
+    monkeypatch.setattr(cluster, "load_nodes", lambda _: nodes)
+    assert "1 of 2 nodes take no jobs: n1" in str(cluster._nodes(None, 0))
 
 
 def test_a_wrong_key_in_the_file_is_all_that_is_told(doctor):

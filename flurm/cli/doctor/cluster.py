@@ -96,13 +96,15 @@ def _nodes(controller: Controller, patience_s: float) -> Finding:
             time.sleep(0.1)
     except Refused as refusal:
         return note(f"the nodes are not shown: {refusal}", "ask as an operator")
-    away = [
-        visible(each.name or "")
-        for each in nodes
-        if each.node_state & NODE_STATE_BASE in (NodeState.DOWN, NodeState.UNKNOWN)
-        or each.node_state & (NodeStateFlag.NO_RESPOND | NodeStateFlag.DRAIN)
-    ]
+    away = [visible(each.name or "") for each in nodes if _takes_no_jobs(each.node_state)]
     if away:
         advice = f"`flurm sinfo -R` has reasons; `flurm nodes register-test {away[0]}` tries one step by step"
         return warning(f"{len(away)} of {len(nodes)} nodes take no jobs: {some(away)}", advice)
     return ok(f"{len(nodes)} node{'s' * (len(nodes) != 1)} in service")
+
+
+def _takes_no_jobs(state: int) -> bool:
+    """One that is being powered up has its jobs before it answers."""
+    is_silent = state & NodeStateFlag.NO_RESPOND and not state & NodeStateFlag.POWERING_UP
+    is_out = state & (NodeStateFlag.DRAIN | NodeStateFlag.FAIL)
+    return bool(is_silent or is_out) or state & NODE_STATE_BASE in (NodeState.DOWN, NodeState.UNKNOWN)
