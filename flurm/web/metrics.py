@@ -15,10 +15,10 @@ from actors.net.munge_service import MungeService
 from actors.published import Published
 from flurm.bridge import rights
 from flurm.bridge.context import Context
+from flurm.core.jobs.arrays import how_many
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.gres import GPU
-from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.otp import Dispatcher
 from flurm.web.viewer import Viewer
@@ -95,11 +95,6 @@ def _job_events(published: Published) -> Iterator[Metric]:
     yield by_state
 
 
-def _tasks(job: Job) -> int:
-    """How many jobs a record stands for."""
-    return job.array.waiting.bit_count() if job.array is not None and job.array.task_id is None else 1
-
-
 def _partitions(context: Context) -> Iterator[Metric]:
     """Of those that sinfo lists for whoever asks, the jobs that squeue lists; a job counts for its first partition."""
     if rights.hides(context, PrivateData.PARTITIONS) or rights.hides(context, PrivateData.JOBS):
@@ -107,7 +102,7 @@ def _partitions(context: Context) -> Iterator[Metric]:
     cluster, closed = context.cluster, rights.closed_partitions(context)
     counts: Counter[tuple[str, JobState]] = Counter()
     for job in map(cluster.jobs.__getitem__, (*cluster.active, *cluster.pending)):
-        counts[job.partition, job.state] += _tasks(job)
+        counts[job.partition, job.state] += how_many(job)
     family = GaugeMetricFamily("flurm_partition_jobs", "Jobs by partition and state", labels=("partition", "state"))
     for name, partition in cluster.partitions.items():
         if is_operator(cluster, context.uid) or not (partition.hidden or name in closed):

@@ -20,6 +20,7 @@ from flurm.client.jobs import job_id_text
 from flurm.client.squeue.fields import View
 from flurm.client.squeue.order import latest_first, sort_jobs
 from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
 from flurm.core.records.reservations import Wish
 from flurm.web.page import PAGES
 from flurm.web.pages import foresight, queue, words
@@ -182,6 +183,24 @@ def test_partitions_reservations_and_accounts_add_up(stranger, busy):
     assert f"ml {len(runs)} {waits} {gpus} {8 * len(runs)}" in stranger.get("/usage").text
     assert re.search(r"course to come From .* Nodes gpu\[5-6\] Users u3", stranger.get("/reservations").text)
     assert "flurm_core_sup rest_for_one" in stranger.get("/tree").text
+
+
+def test_each_task_counts_as_pending_and_a_suspended_job_holds_no_cpus(stage):
+    site = site_of()
+    site.submit(account="ml", array="1-50", hold=True)
+    site.do(c.SuspendJob(0, Target(site.start(account="ml")), now_s=site.now_s))
+    stage.show(site)
+    assert "0 running , 50 pending" in Visitor(stage.port).get("/partitions").text
+    assert "ml 0 50 0 " in Visitor(stage.port).get("/usage").text
+
+
+@pytest.mark.parametrize(("flags", "state"), [(("MAINT",), "maint"), ((), "reserved")])
+def test_a_node_that_is_reserved_is_called_as_by_sinfo(stage, flags, state):
+    site = site_of()
+    wish = Wish(site.now_s, duration_s=600, nodes="n1", flags=flags, lists={"users": ("0",)}, uids={"0": 0})
+    site.do(c.Reserve(0, "r", wish, is_new=True, now_s=site.now_s))
+    stage.show(site)
+    assert all(f"n1 {state}" in Visitor(stage.port).get(path).text for path in ("/nodes", "/nodes/n1"))
 
 
 def test_the_timetable_has_a_job_begin_where_the_one_before_it_ends(own_stage):

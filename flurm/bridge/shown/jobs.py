@@ -62,6 +62,7 @@ __all__ = [
     "reason_number",
     "throttle",
     "time_limit_min",
+    "used_s",
 ]
 
 UserName = Callable[[int], str | None]
@@ -198,6 +199,16 @@ def _form_of(
             alike.forms.clear()
         known = alike.forms[key] = spec, info
     return copy(known[1])
+
+
+def used_s(job: Job, now_s: int) -> int:
+    """How long it has run, without the time that it was suspended."""
+    if job.state is JobState.PENDING or not job.start_s:
+        return 0
+    if job.state is JobState.SUSPENDED:
+        return job.pause.ran_s
+    end_s = now_s if job.state is JobState.RUNNING else job.end_s
+    return max(0, end_s - (job.pause.since_s or job.start_s) + job.pause.ran_s)
 
 
 def time_limit_min(job: Job, partition: Partition | None) -> int:

@@ -23,6 +23,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, NODE
+from flurm.core.records.reservations import Reservation
 from protocol.constants import NO_VAL, NO_VAL64, SELECT_CONS_TRES, NodeStateFlag, ShowFlag
 from protocol.messages import AcctGatherEnergy, ExtSensorsData, NodeInfo, NodeInfoResponse, SelectNodeInfo
 from protocol.versions import Version
@@ -36,6 +37,7 @@ __all__ = [
     "node_info",
     "nodes_response",
     "one_node_response",
+    "reserved",
     "state_word",
 ]
 
@@ -102,13 +104,26 @@ def _with_plans(cluster: Cluster, infos: list[NodeInfo | None], version: int) ->
     return infos
 
 
+def reserved(cluster: Cluster) -> dict[str, int]:
+    """By node, the flags that reservations add to its state word while they last."""
+    flags: dict[str, int] = {}
+    for each in (each for each in cluster.reservations.values() if each.has_begun):
+        mark = _mark(each)
+        flags |= {name: flags.get(name, 0) | mark for name in each.nodes}
+    return flags
+
+
+def _mark(reservation: Reservation) -> int:
+    return int(NodeStateFlag.RES | (NodeStateFlag.MAINT if reservation.has("MAINT") else 0))
+
+
 def _with_reservations(cluster: Cluster, infos: list[NodeInfo | None]) -> list[NodeInfo | None]:
     """Nodes say that they are reserved, or under maintenance, while they are."""
     begun = sorted((each for each in cluster.reservations.values() if each.has_begun), key=lambda each: each.id)
     by_name = {info.name: info for info in infos if info is not None} if begun else {}
     for each in begun:
         for info in filter(None, map(by_name.get, each.nodes)):
-            info.node_state |= int(NodeStateFlag.RES | (NodeStateFlag.MAINT if each.has("MAINT") else 0))
+            info.node_state |= _mark(each)
             info.resv_name = each.name
     return infos
 

@@ -18,6 +18,7 @@ from flurm.core.records.tables import give_id, put, put_all
 __all__ = [
     "cancelled_of",
     "each_record_of",
+    "how_many",
     "label",
     "new_array",
     "next_task",
@@ -142,6 +143,11 @@ def records_with(cluster: Cluster, array_job_id: int, tasks: int) -> list[Job]:
 def target_of(job: Job) -> Target:
     """What names just this record."""
     return Target(job.id) if job.array is None else Target(job.array.job_id, tasks_of(job))
+
+
+def how_many(job: Job) -> int:
+    """The jobs that a record stands for."""
+    return job.array.waiting.bit_count() if job.array is not None and job.array.task_id is None else 1
 
 
 def shown_id(job: Job) -> str:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
-from flurm.bridge.shown.nodes import state_word
+from flurm.bridge.shown.nodes import reserved, state_word
 from flurm.bridge.states import node_state, with_use
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import GPU
@@ -39,12 +39,13 @@ class Load:
 
 
 class Card:
-    """A node for a template."""
+    """A node for a template; `marks` are those of `reserved`."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, marks: Mapping[str, int]) -> None:
         self.node, self.load, self.group = node, Load([node]), _group(node)
         self.tone = GROUPS[self.group]
-        self.state = node_state(with_use(state_word(node), node.taken_cpus, node.job_cpus)).lower()
+        word = state_word(node) | marks.get(node.name, 0)
+        self.state = node_state(with_use(word, node.taken_cpus, node.job_cpus)).lower()
         self.gpu_types = sorted({each.type for each in node.devices if each.name == GPU and each.type})
 
 
@@ -60,16 +61,16 @@ def view(visit: Visit) -> dict[str, Any]:
     load, counts = Load(nodes), Counter(map(_group, nodes))
     if wanted := query.get("state"):
         nodes = [node for node in nodes if _group(node) == wanted]
-    before = visit.before(len(nodes), PAGE)
+    before, marks = visit.before(len(nodes), PAGE), reserved(context.cluster)
     away = [node for node in nodes if node.reason and not node.is_schedulable]
     return {
         "sees_nodes": visit.viewer.sees_nodes(),
         "load": load,
         "groups": GROUPS,
         "counts": counts,
-        "cards": [Card(node) for node in nodes[before : before + PAGE]],
+        "cards": [Card(node, marks) for node in nodes[before : before + PAGE]],
         "are_many": len(nodes) > MOST_CARDS,
-        "away": [Card(node) for node in away[:MOST_REASONS]],
+        "away": [Card(node, marks) for node in away[:MOST_REASONS]],
         "before": before,
         "total": len(nodes),
         "per_page": PAGE,

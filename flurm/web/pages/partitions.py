@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from flurm.core.jobs.arrays import how_many
 from flurm.core.records.enums import JobState
 from flurm.core.records.record import UNLIMITED
 from flurm.web.pages.nodes import Load
@@ -18,7 +19,8 @@ def view(visit: Visit) -> dict[str, Any]:
     context = visit.context
     nodes, jobs = visit.viewer.nodes(context), Counter[tuple[str, JobState]]()
     for first, alike in visit.site.kinds.seen(context):
-        jobs.update({(name, first.state): len(alike) for name in first.possible_partitions})
+        count = sum(map(how_many, alike))
+        jobs.update({(name, first.state): count for name in first.possible_partitions})
     return {
         "unlimited": UNLIMITED,
         "partitions": [

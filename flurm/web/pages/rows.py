@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import time_limit_min
+from flurm.bridge.shown.jobs import time_limit_min, used_s
 from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.states import job_state
 from flurm.bridge.users import uid_of, user_name
@@ -84,16 +84,6 @@ def is_of(job: Job, user: str) -> bool:
 def state_number(job: Job) -> int:
     """State and flags, as clients get them."""
     return int(job.state) | int(job.flags)
-
-
-def used_s(job: Job, now_s: int) -> int:
-    """How long it has run, without the time that it was suspended."""
-    if job.state is JobState.PENDING or not job.start_s:
-        return 0
-    if job.state is JobState.SUSPENDED:
-        return job.pause.ran_s
-    end_s = now_s if job.state is JobState.RUNNING else job.end_s
-    return max(0, end_s - (job.pause.since_s or job.start_s) + job.pause.ran_s)
 
 
 def cpus_of(job: Job) -> int:

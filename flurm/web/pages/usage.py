@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from flurm.bridge import rights
+from flurm.core.jobs.arrays import how_many
 from flurm.core.records.enums import JobState
 from flurm.web.pages import rows
 from flurm.web.pages.nodes import Load
@@ -35,7 +36,9 @@ def view(visit: Visit) -> dict[str, Any]:
         if first.state.is_finished or (is_private and first.spec.user_id != context.uid):
             continue
         if first.state is JobState.PENDING:
-            held = {"pending": len(jobs)}
+            held = {"pending": sum(map(how_many, jobs))}
+        elif first.state is JobState.SUSPENDED:  # it keeps all but its CPUs
+            held = {"gpus": sum(map(rows.gpus_of, jobs))}
         else:
             held = {"running": len(jobs), "cpus": sum(map(rows.cpus_of, jobs)), "gpus": sum(map(rows.gpus_of, jobs))}
         accounts[first.spec.account or ""].update(held)
