@@ -22,6 +22,9 @@ from actors.names import SCHEDULER
 from actors.net import agent, proposals
 from actors.sched_plugin import policies_of
 from flurm import nesting
+from flurm.bridge.shown.jobs import used_s
+from flurm.bridge.states import job_state
+from flurm.bridge.users import groups_of
 from flurm.console.accounting import Accounting
 from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
@@ -34,12 +37,12 @@ from flurm.console.show import plain
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
-from flurm.core.jobs.arrays import label, records_named
+from flurm.core.jobs.arrays import records_named, shown_id
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.places.free import Free
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -186,9 +189,11 @@ class Scheduler(_Part):
     def debug_job(self, job_id: int | str) -> str:
         """Why a job waits, from the data that decides it; a task is named by a text, "12_3"."""
         cluster = self._cluster
-        if (job := _named(cluster, job_id)) is None:
+        job = _named(cluster, job_id)
+        if job is None and not str(job_id).isdecimal():
             return f"There is no job {job_id}."
-        return "\n".join(explain(cluster, job.id, self._now_s()).sentences)
+        found = explain(cluster, job.id if job else int(job_id), self._now_s(), groups_of=groups_of)
+        return "\n".join(found.sentences)
 
 
 class NodeManagerCalls(_Part):
@@ -209,7 +214,7 @@ class NodeManagerCalls(_Part):
         rows = [_free_row(free, index) for index in bits_of(free.usable)]
         return {
             "usable_nodes": len(rows),
-            "nodes": len(cluster.node_order),
+            "nodes": sum(node.state is not NodeState.FUTURE for node in cluster.nodes.values()),
             "free_cpus": sum(row["cpus"] for row in rows),
             "free_cores": free.cores_in(free.usable),
             "free_memory_mib": sum(row["memory_mib"] for row in rows),
@@ -225,6 +230,8 @@ class NodeManagerCalls(_Part):
             near = difflib.get_close_matches(name, cluster.nodes, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             raise Refused(f"no node {name} is configured{hint}")
+        if node.state is NodeState.FUTURE:
+            return f"{name} is a FUTURE node: `scontrol update nodename={name} state=resume` once it is there."
         if node.is_off:
             return f"{name} is powered down: `scontrol update nodename={name} state=power_up` sends for it."
         said = [f"{name} is configured at {node.address or node.hostname or name}, port {node.port}."]
@@ -382,12 +389,14 @@ def _node_row(node: Node, mark: str | None = None) -> dict[str, Any]:
 
 
 def _job_row(job: Job) -> dict[str, Any]:
+    """`id` is what scancel takes for this record; the first part of a heterogeneous job stands for all of them."""
     return {
         "job": job.id,
+        "id": re.sub(r"%\d+|\+0$", "", shown_id(job)),
         "name": job.script.name,
         "user": job.spec.user_id,
         "state": JobState(job.state).name,
-        "partition": job.partition,
+        "partition": ",".join(job.possible_partitions),
         "priority": job.priority,
         "reason": str(job.reason),
     }
@@ -400,11 +409,9 @@ def _place(job: Job) -> tuple[int, int, int]:
 
 
 def _queue_row(job: Job, now_s: int) -> dict[str, Any]:
-    """`id` is what scancel takes for this record and for no other."""
-    waits, runs = job.state == JobState.PENDING, job.state in (JobState.RUNNING, JobState.SUSPENDED)
     return _job_row(job) | {
-        "id": re.sub(r"%\d+", "", label(job)),
-        "time_s": 0 if waits or not job.start_s else max(0, (now_s if runs else job.end_s) - job.start_s),
+        "state": job_state(job.state if job.state == JobState.PENDING else int(job.state) | int(job.flags)),
+        "time_s": used_s(job, now_s),
         "nodes": fold(job.node_names),
     }
 

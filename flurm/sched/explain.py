@@ -8,13 +8,14 @@ from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.places.placement import Free, place, wanted_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
+from flurm.sched.admission import GroupsOf, admitted
 from flurm.sched.plan import Plan, plan
 from flurm.sched.queue import partitions_to_try, queue_order
 from flurm.sched.shapes import shape_of
+from flurm.sched.timeline import YEAR_S
 from flurm.sched.why import why
 
 
@@ -30,15 +31,19 @@ class Explanation(msgspec.Struct, frozen=True):
     start_s: int = 0
 
 
-def explain(cluster: Cluster, job_id: int, now_s: int, *, depth: int = 1) -> Explanation:
+def explain(
+    cluster: Cluster, job_id: int, now_s: int, *, depth: int = 1, groups_of: GroupsOf = lambda _: frozenset()
+) -> Explanation:
     """Run the pass that would run now and tell what it makes of the job."""
     job = cluster.jobs.get(job_id)
     if job is None:
         return Explanation(job_id, (f"There is no job {job_id}.",))
     if not job.is_pending:
-        return Explanation(job_id, (f"Job {shown_id(job)} does not wait: it is {JobState(job.state).name}.",))
-    order = queue_order(cluster, now_s)
+        return Explanation(job_id, (why(cluster, job, {}, now_s),))
+    cluster, order, outlooks = admitted(cluster, queue_order(cluster, now_s), groups_of)
+    job = cluster.jobs[job_id]
     if job_id not in order:
+        job = job.with_(reason=next((each.reason for each in outlooks if each.job_id == job_id), job.reason))
         return Explanation(job_id, (why(cluster, job, {}, now_s),), reason=str(job.reason))
     position = order.index(job_id)
     decided = plan(cluster, order, now_s, depth=depth)
@@ -66,8 +71,9 @@ def _in_partition(cluster: Cluster, job: Job, partition: Partition, now_s: int) 
     usable = shape.eligible & free.usable
     down = compress(free.layout.names_in(shape.eligible & ~usable))
     fits = place(demand, free, shape.eligible) is not None
+    how_long = "without a time limit" if shape.duration_s == YEAR_S else f"for {shape.duration_s // 60} minutes"
     said = [
-        f"In partition {name} it needs {wants}, for {shape.duration_s // 60} minutes.",
+        f"In partition {name} it needs {wants}, {how_long}.",
         f"{shape.eligible.bit_count()} of {partition.node_mask.bit_count()} nodes could serve it, {usable.bit_count()} "
         f"of them are in service{f' (not {down})' if down else ''}; they have {free.cores_in(usable)} free cores.",
     ]

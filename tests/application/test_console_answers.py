@@ -4,14 +4,17 @@ from types import SimpleNamespace
 
 import pytest
 
+from actors.health_checker import census
 from actors.published import Published
 from flurm.console import names
 from flurm.console.refused import Refused
-from flurm.core.commands import RegisterNode
-from flurm.core.jobs.targets import parse_array
+from flurm.core.commands import RegisterNode, SubmitJob, SuspendJob, UpdateNode, UpdatePartition
+from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import NodeFacts
-from tests.scheduling.site import Site
+from flurm.core.records.record import UNLIMITED
+from tests.power.site import Cloud
+from tests.scheduling.site import Site, spec_of
 
 
 def console(part, site):
@@ -61,3 +64,56 @@ def test_what_is_reserved_is_not_available_from_when_it_begins():
 def test_a_controller_that_is_no_member_says_so_rather_than_wait_for_a_leader():
     with pytest.raises(Refused, match="is no member of the cluster"):
         console(names.ClusterCalls, Site()).resume()
+
+
+def test_nodes_that_are_yet_to_come_are_neither_down_nor_asked_to_register():
+    site = Site("NodeName=f1 State=FUTURE")
+    site.do(UpdateNode(0, "f1", "future", now_s=site.now_s))
+    nodes = console(names.NodeManagerCalls, site)
+    assert census(site.cluster)["nodes"] == {"total": 2, "up": 2, "down": 0}
+    assert nodes.available_resources()["nodes"] == 2
+    assert nodes.register_test("f1").startswith("f1 is a FUTURE node")
+
+
+def test_the_time_of_a_job_stands_still_while_it_is_suspended():
+    site = Site()
+    job_id = site.run()
+    for resumes, time_s in ((False, 30), (True, 60)):
+        site.wait(0 if resumes else 30)
+        site.do(SuspendJob(0, Target(job_id), resumes, now_s=site.now_s))
+        site.wait(30)
+        assert console(names.JobManagerCalls, site).queue()[0]["time_s"] == time_s
+
+
+def test_a_job_that_waits_for_its_nodes_to_come_is_not_said_to_run():
+    site = Cloud()
+    job_id = site.place("c1")
+    assert console(names.JobManagerCalls, site).queue()[0]["state"] == "CONFIGURING"
+    assert "waits until they are powered up" in console(names.Scheduler, site).debug_job(job_id)
+
+
+def test_tasks_and_parts_are_listed_by_the_names_that_scancel_takes():
+    site = Site()
+    site.run(array=parse_array("1-6%1"))
+    part = SubmitJob(spec_of(), now_s=site.now_s)
+    site.do(part.with_(followers=(part,)))
+    assert [row["id"] for row in console(names.JobManagerCalls, site).list_jobs()] == ["3+1", "3", "1_1", "1_[2-6]"]
+
+
+def test_a_job_whose_partition_was_closed_to_its_user_is_not_said_to_start():
+    site = Site()
+    job_id = site.submit()
+    site.do(UpdatePartition(0, "debug", changes={"root_only": True}, now_s=site.now_s))
+    assert "is closed to its user" in console(names.Scheduler, site).debug_job(job_id)
+
+
+def test_no_time_limit_is_not_told_as_a_year():
+    site = Site()
+    job_id = site.submit(minutes=UNLIMITED)
+    assert "nodes, without a time limit." in console(names.Scheduler, site).debug_job(job_id)
+
+
+def test_a_job_is_listed_with_all_partitions_that_it_waits_in():
+    site = Site("PartitionName=long Nodes=ALL")
+    site.submit(partitions=("debug", "long"))
+    assert console(names.JobManagerCalls, site).queue()[0]["partition"] == "debug,long"
