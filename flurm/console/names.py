@@ -23,6 +23,7 @@ from actors.net import agent, proposals
 from actors.sched_plugin import policies_of
 from flurm import nesting
 from flurm.bridge.shown.jobs import used_s
+from flurm.bridge.shown.nodes import reserved
 from flurm.bridge.states import job_state
 from flurm.bridge.users import groups_of
 from flurm.console.accounting import Accounting
@@ -46,10 +47,10 @@ from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.reservations import Reservation
 from flurm.core.reservations import access
 from flurm.log_levels import LEVELS
 from flurm.sched.explain import explain
+from protocol.constants import NodeStateFlag
 from protocol.hostlist import fold
 
 __all__ = ["namespace"]
@@ -202,9 +203,7 @@ class NodeManagerCalls(_Part):
     def list_nodes(self) -> list[dict[str, Any]]:
         """Every node: state, CPUs and memory in use, why it is out of service."""
         cluster = self._cluster
-        marks: dict[str, str] = {}
-        for each in sorted(_begun(cluster), key=lambda each: each.has("MAINT")):
-            marks |= dict.fromkeys(each.nodes, "MAINT" if each.has("MAINT") else "RESERVED")
+        marks = {name: "MAINT" if its & NodeStateFlag.MAINT else "RESERVED" for name, its in reserved(cluster).items()}
         return [_node_row(cluster.nodes[name], marks.get(name)) for name in cluster.node_order]
 
     def available_resources(self) -> dict[str, Any]:
@@ -351,13 +350,9 @@ def _named(cluster: Cluster, name: int | str) -> Job | None:
     return next(iter(records_named(cluster, target)), None)
 
 
-def _begun(cluster: Cluster) -> list[Reservation]:
-    return [each for each in cluster.reservations.values() if each.has_begun]
-
-
 def _unreserved(cluster: Cluster) -> Free:
     free = Free.of(cluster)
-    for each in _begun(cluster):
+    for each in (each for each in cluster.reservations.values() if each.has_begun):
         if not each.cores:
             free.usable &= ~access.nodes_of(cluster, each)
         for index, cores in access.cores_of(cluster, each).items():
