@@ -360,7 +360,7 @@ class Errno(IntEnum):
     ESLURM_DB_CONNECTION_INVALID = 7008, "Database connection reference is invalid"
     ESLURM_NO_REMOVE_DEFAULT_ACCOUNT = 7009, "You can not remove the default account of a user"
     ESLURM_BAD_SQL = 7010, ""
-    ESLURM_NO_REMOVE_DEFAULT_QOS = 7011, ""
+    ESLURM_NO_REMOVE_DEFAULT_QOS = 7011, "An association would have no access to its default QOS"
     ESLURM_COORD_NO_INCREASE_JOB_LIMIT = 7012, "A coordinator may not raise a limit above that of the parent"
     ESLURM_NO_RPC_STATS = 7013, ""
     ESLURM_INVALID_SHARED_POOL_ALLOWED = 7014, ""

@@ -33,6 +33,7 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError
 from protocol.nested import Message
+from protocol.versions import Version
 
 __all__ = ["REQUESTS", "Who", "answer"]
 
@@ -216,6 +217,11 @@ _LEVELS = {
     Who.ADMINISTRATORS: AdminLevel.ADMINISTRATOR,
     Who.DAEMONS: AdminLevel.SUPER_USER,
 }
+_BEFORE_24_11: dict[int, int] = {
+    Errno.ESLURM_NO_REMOVE_DEFAULT_QOS: Errno.ESLURM_INVALID_QOS,
+    Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT: Errno.ESLURM_ACCESS_DENIED,
+}
+"""The closest number for which an older sacctmgr has words: of an addition that is refused it prints nothing else."""
 
 
 def answer(number: int, record: Any, desk: Desk) -> tuple[int, Any]:
@@ -229,6 +235,8 @@ def answer(number: int, record: Any, desk: Desk) -> tuple[int, Any]:
         code, said = Errno.ESLURM_INVALID_NODE_NAME, str(error)
     except Away as error:
         code, said = Errno.ESLURM_DB_CONNECTION, f"The accounting database cannot be used now: {error}"
+    if desk.version < Version.V24_11:
+        code = _BEFORE_24_11.get(code, code)
     if isinstance(said, str | None):
         return MessageType.PERSIST_RC, wire.PersistReply(said, 0, code & 0xFFFFFFFF, number)
     return (said.number, said.record) if isinstance(said, Message) else (REQUESTS[number].reply, said)

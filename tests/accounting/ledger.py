@@ -49,9 +49,9 @@ class Ledger(World, Keeper):
     def commit(self, based_on, rows, told):
         return self.do(c.ChangeRegistry(based_on, rows, reports.encode(told), now_s=self.now_s)) == Done()
 
-    def client(self, uid=0, whole=False):
+    def client(self, uid=0, whole=False, version=NEWEST):
         """What asks in his name; `commit` is asked for with no words. Of a list he gets the items, unless `whole`."""
-        desk = Desk(self, uid, NEWEST)
+        desk = Desk(self, uid, version)
 
         def ask(number=Dbd.DBD_FINI, record=None):
             with pytest.MonkeyPatch.context() as host:

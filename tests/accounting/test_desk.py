@@ -19,7 +19,7 @@ from protocol.constants import INFINITE
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PurgeFlag
 from protocol.errno import Errno
-from protocol.versions import NEWEST
+from protocol.versions import NEWEST, Version
 from tests.accounting.ledger import ANN, BEN, Ledger, named
 from tests.application.controllers import until
 
@@ -78,6 +78,27 @@ def test_a_coordinator_keeps_below_his_account(ledger):
         assert code(ledger.client(ANN), *request) == Errno.ESLURM_ACCESS_DENIED, request
 
 
+@pytest.mark.parametrize(
+    ("version", "no_default", "too_much"),
+    [
+        (Version.V22_05, Errno.ESLURM_INVALID_QOS, Errno.ESLURM_ACCESS_DENIED),
+        (Version.V24_11, Errno.ESLURM_NO_REMOVE_DEFAULT_QOS, Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT),
+    ],
+)
+def test_a_refusal_has_the_closest_number_for_which_the_client_has_words(ledger, version, no_default, too_much):
+    def new(**values):
+        return Dbd.DBD_ADD_ASSOCS, w.DbdAssocs([w.DbAssocMembers(acct="physics", cluster="cluster", **values)])
+
+    ledger.add("physics", "ann")
+    ledger.add("biology", "ben")
+    ledger.coordinate("physics", "ann")
+    root = ledger.client()
+    root(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="long")]))
+    root()
+    assert code(ledger.client(version=version), *new(user="ben", def_qos_id=2)) == no_default
+    assert code(ledger.client(ANN, version=version), *new(user="ben", qos_list=["2"])) == too_much
+
+
 def test_a_user_chooses_his_own_default_qos_among_those_he_has_and_nothing_else(ledger):
     def of(*users, **values):
         return Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(user_list=[*users]), w.DbAssocMembers(**values))
@@ -87,7 +108,7 @@ def test_a_user_chooses_his_own_default_qos_among_those_he_has_and_nothing_else(
     root(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="long"), w.DbQos(name="urgent")]))
     root(*of("ann", "ben", qos_list=["+2"], max_jobs=1))
     root()
-    assert code(ann, *of("ann", def_qos_id=3)) == Errno.ESLURM_INVALID_QOS
+    assert code(ann, *of("ann", def_qos_id=3)) == Errno.ESLURM_NO_REMOVE_DEFAULT_QOS
     for more in ({"max_jobs": INFINITE}, {"max_tres_pj": "1=-1"}, {"qos_list": [""]}, {"comment": ""}):
         assert code(ann, *of("ann", def_qos_id=2, **more)) == Errno.ESLURM_ACCESS_DENIED, more
     for whose in (["ben"], ["ann", "ben"], ["nobody"], []):

@@ -122,7 +122,7 @@ def _make_default(row: Association, draft: Draft) -> None:
 def _check_default_qos(rows: list[Association], draft: Draft) -> None:
     for row in rows:
         if draft.registry.default_qos_of(row) not in (0, *draft.registry.qos_of(row)):
-            raise TurnedDown(Errno.ESLURM_INVALID_QOS, f"{line(row)} would have no access to its default QOS")
+            raise TurnedDown(Errno.ESLURM_NO_REMOVE_DEFAULT_QOS, f"{line(row)} would have no access to its default QOS")
 
 
 def _may_change(row: Association, draft: Draft) -> bool:
