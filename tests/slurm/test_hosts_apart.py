@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import flurm
+from tests.accounting.office import Cast, Office, why_not
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Outcome, Sandbox
 from tests.slurm.test_credential_types import sandbox_for
@@ -224,3 +225,15 @@ def test_the_doctor_looks_at_a_slurmdbd_that_runs_and_at_its_database(box: Sandb
     assert "failure database this database holds slurmdbd's accounts" in said
     said = doctor_on(box, "db", "chmod 0 /mnt/bob/other")
     assert any(each.startswith("warning database") and "unable to open" in each for each in said)
+
+
+@thorough_only
+def test_the_doctor_finds_no_failure_in_a_site_that_keeps_slurms_slurmdbd() -> None:
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    with Office(Cast("slurmdbd", "mariadb")) as office:
+        said = doctor_on(office, "ctl", f"cp {MUNGE_KEY} /etc/munge")
+        assert "note database this database holds slurmdbd's accounts" in said
+        said += doctor_on(office, "ctl", "echo ArchiveScript=/bin/true >> /etc/slurm/slurmdbd.conf")
+        assert any(each.startswith("note config") and "ArchiveScript" in each for each in said)
+        assert [each for each in said if each.startswith("failure") and "no controller" not in each] == []

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
+
 from flurm.cli.daemons.daemon import DaemonError, User
 from flurm.cli.doctor import keys, ports
-from flurm.cli.doctor.findings import Finding, failure, ok, warning
+from flurm.cli.doctor.findings import Finding, Level, failure, note, ok, warning
 from flurm.config import Config, ConfigError
 from flurm.config.slurmdbd import hosts_in, is_among, load_slurmdbd_conf, slurmdbd_conf_path
 
@@ -23,7 +26,26 @@ def file_here(*, is_node_alone: bool) -> Path | None:
 
 
 def check(path: Path) -> Iterator[tuple[str, Finding]]:
-    """Findings about the daemon of that file, each with its area."""
+    """Findings about the daemon of that file, each with its area. Slurm's own slurmdbd may stay: while that runs, what
+    would keep FLURM's from starting is no failure."""
+    is_slurms = _slurms_own_runs()
+    for area, found in _findings(path):
+        if is_slurms and found.level is Level.FAILURE:
+            yield area, note(found.text, f"only where FLURM's slurmdbd is to replace Slurm's: {found.advice}")
+        else:
+            yield area, found
+
+
+def _slurms_own_runs() -> bool:
+    """FLURM's has the same name, and none of Slurm's libraries."""
+    for each in psutil.process_iter():
+        with contextlib.suppress(psutil.Error, OSError):
+            if each.name() == "slurmdbd" and b"/libslurm" in Path(f"/proc/{each.pid}/maps").read_bytes():
+                return True
+    return False
+
+
+def _findings(path: Path) -> Iterator[tuple[str, Finding]]:
     try:
         config = load_slurmdbd_conf(str(path)).config
     except ConfigError as error:
