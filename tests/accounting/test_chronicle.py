@@ -14,8 +14,9 @@ from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import JobEnded
 from flurm.core.jobs import accounts
-from flurm.core.jobs.targets import Target
+from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.records.enums import JobState, Reason, Refusal
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.reservations import Wish
 from flurm.core.records.steps import StepSpec, id_of
@@ -357,6 +358,38 @@ def test_the_audit_trail_finds_a_node_or_a_task_that_was_named_among_others(ledg
     with ledger.books.current().reading() as connection:
         assert [each.target for each in deeds(connection, 0, None, wanted, 9)] == named
         assert [each.target for each in deeds(connection, 0, None, wanted, 1)] == named[-1:]
+
+
+@pytest.mark.parametrize(
+    ("wanted", "named"),
+    [
+        ("n1", ["n1"]),
+        ("n", ["n1", "n10"]),
+        ("1", ["1.2"]),
+        ("2", []),
+        ("12", ["12_10"]),
+        ("12_1", []),
+        ("1.2", ["1.2"]),
+    ],
+)
+def test_the_audit_trail_takes_no_number_for_a_piece_of_another(ledger, wanted, named):
+    for node in ("n1", "n10"):
+        ledger.do(c.UpdateNode(0, node, "drain", "fan", now_s=ledger.now_s))
+    for job in ("21", "12_10"):
+        ledger.do(c.KillJob(ANN, parse_target(job), now_s=ledger.now_s))
+    for job_id in (1, 21):
+        ledger.do(c.KillStep(ANN, job_id, 2, now_s=ledger.now_s))
+    with ledger.books.current().reading() as connection:
+        assert [each.target for each in deeds(connection, 0, None, wanted, 9)] == named
+
+
+def test_the_audit_trail_has_no_priority_for_a_hold_and_its_release(ledger):
+    ledger.submit(user=ANN, array="1-9")
+    for priority in (0, UNLIMITED, 7):
+        ledger.do(c.UpdateJob(0, Target(1), priority=priority, now_s=ledger.now_s))
+    with ledger.books.current().reading() as connection:
+        found = [(each.action, each.details) for each in deeds(connection, 0, None, "1", 9)]
+    assert found == [("hold job", ""), ("release job", ""), ("update job", "priority=7")]
 
 
 def test_the_audit_trail_has_lists_as_they_are_typed(ledger):

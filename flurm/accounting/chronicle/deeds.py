@@ -42,13 +42,18 @@ def of(change: Change) -> Iterator[Report]:
     else:
         named = (getattr(command, name, None) for name in _TARGETS)
         uid, target = command.user_id, ".".join(_name(each) for each in named if each is not None)
-        details = _pairs({name: value for name, value in plain(command).items() if name not in _NO_DETAILS})
+        told = _NO_DETAILS | {"priority"} if _holds_or_releases(command) else _NO_DETAILS
+        details = _pairs({name: value for name, value in plain(command).items() if name not in told})
     outcome = _outcome(change.outcome.reply)
     yield Own.DEED, Deed(command.now_s, uid, command.origin, _action(command), target, details[:MOST_DETAILS], outcome)
 
 
+def _holds_or_releases(command: Any) -> bool:
+    return isinstance(command, c.UpdateJob) and command.priority in (0, UNLIMITED)
+
+
 def _action(command: Any) -> str:
-    if isinstance(command, c.UpdateJob) and command.priority in (0, UNLIMITED):
+    if _holds_or_releases(command):
         return "release job" if command.priority else "hold job"
     if getattr(command, "resumes", False) or getattr(command, "is_new", False):
         return "resume job" if isinstance(command, c.SuspendJob) else "create reservation"

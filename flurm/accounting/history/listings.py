@@ -26,6 +26,8 @@ __all__ = ["deeds", "events", "reservations", "transactions"]
 
 _JOB = re.compile(r"[^,\[]+(?:\[[^]]*])?")
 """One of a list such as `7,12_[1,3]`."""
+_NO_CUT = r"(?!(?<=\d)\d)"
+"""A place that is not within a number."""
 _Run = tuple[int, int, str | None]
 """A job's start, its end, and the TRES that it had."""
 
@@ -146,12 +148,12 @@ def deeds(connection: sa.Connection, since_s: int, uid: int | None, target: str 
 
 
 def _is_about(deed: Deed, text: str, job: Target | None) -> bool:
-    """Whether it has this text in its target, or means that node or job among others."""
-    if text.lower() in deed.target.lower():
-        return True
+    """Whether it means that job or node, also among others, or has this text in its target: n1 is not in n10."""
     if job is not None:
-        named = map(parse_target, _JOB.findall(deed.target) if deed.action.endswith(" job") else ())
-        return any(each is not None and _overlap(each, job) for each in named)
+        jobs = _JOB.findall(deed.target.partition(".")[0]) if deed.action.endswith((" job", " step")) else ()
+        return text == deed.target or any(each is not None and _overlap(each, job) for each in map(parse_target, jobs))
+    if re.search(_NO_CUT + re.escape(text) + _NO_CUT, deed.target, re.IGNORECASE):
+        return True
     try:
         return deed.target.upper() == "ALL" or bool(hostlist.intersect(text, deed.target))
     except hostlist.HostlistError:
