@@ -194,6 +194,15 @@ def test_each_task_counts_as_pending_and_a_suspended_job_holds_no_cpus(stage):
     assert "ml 0 50 0 " in Visitor(stage.port).get("/usage").text
 
 
+def test_a_task_that_was_cancelled_among_others_is_not_said_to_be_none(stage):
+    site = site_of()
+    site.submit(array="1-9", hold=True)
+    site.kill("1_[4-5]")
+    stage.show(site)
+    assert "cancelled while it waited" in Visitor(stage.port).get("/jobs/1_4").text
+    assert "no such job" in Visitor(stage.port).get("/jobs/1_10").text
+
+
 @pytest.mark.parametrize(("flags", "state"), [(("MAINT",), "maint"), ((), "reserved")])
 def test_a_node_that_is_reserved_is_called_as_by_sinfo(stage, flags, state):
     site = site_of()

@@ -14,7 +14,7 @@ from flurm.bridge.jobs.will_run import why_for
 from flurm.bridge.rights import unlisted_nodes
 from flurm.bridge.step_ids import to_wire
 from flurm.core.jobs import dependencies
-from flurm.core.jobs.arrays import label, records_of
+from flurm.core.jobs.arrays import cancelled_of, label, records_of
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.outcome import is_operator
 from flurm.core.places.names import compress
@@ -127,12 +127,18 @@ async def _named(visit: Visit) -> Job:
             gathered["past"] = await asker.in_turn(lambda: past.remembered(asker, target))
         if not found and gathered.get("past"):
             found = [gathered["past"].job]
+        if not found and _was_cancelled_among_others(context, target):
+            raise Trouble(404, "This task was cancelled while it waited", "It never had a record of its own.")
     if (job := next(listed(context, found), None)) is None:
         age_s = context.cluster.settings.min_job_age_s
         hint = f"Private jobs, and those that ended more than {age_s} s ago, are shown to who has logged in."
         raise Trouble(404, "There is no such job, or no longer", *[hint] * (asker is None))
     gathered["job"] = job
     return job
+
+
+def _was_cancelled_among_others(context: Context, target: Target) -> bool:
+    return any(rows.is_meant(job, target) for job in listed(context, cancelled_of(context.cluster, target.job_id)))
 
 
 def _one_among_others(visit: Visit, job: Job) -> str | None:
