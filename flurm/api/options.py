@@ -115,7 +115,7 @@ def _put_bytes_of_the_system(job: JobDescription) -> None:
 def _text(keyword: str, value: object) -> str:
     match value:
         case datetime() if keyword in _MOMENTS:
-            return f"{value.astimezone():%Y-%m-%dT%H:%M:%S}"
+            return f"uts{int(value.timestamp()):07}"  # by the wall clock an hour may come twice
         case timedelta() if keyword in _MOMENTS + _SPANS:
             if (seconds := math.ceil(value.total_seconds())) <= 0:
                 raise ValueError(f"{keyword}={value!r}: expected a time to come")

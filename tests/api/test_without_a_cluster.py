@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,7 @@ import flurm
 from flurm.api.handle import submitted
 from flurm.api.options import described, given
 from flurm.api.records import job_infos, node_info
+from flurm.bridge.times import parse_moment
 from flurm.calls.line import Broken, Line
 from flurm.client.connection import Controller
 from flurm.client.following import Output
@@ -57,14 +58,24 @@ def test_asyncio_has_the_same_with_the_same_arguments():
 
 def test_keywords_are_options_as_they_would_be_typed():
     keywords = {
-        "cpus": 2, "time": timedelta(hours=1, seconds=1), "begin": datetime(2031, 2, 3, 4, 5), "hold": True,
+        "cpus": 2, "time": timedelta(hours=1, seconds=1), "begin": datetime(2031, 2, 3, tzinfo=UTC),
         "deadline": timedelta(minutes=2), "exclusive": True, "contiguous": False, "requeue": False, "qos": None,
-        "nodelist": ["a", "b"], "array": range(0, 6, 2), "chdir": Path("/x y"),
+        "nodelist": ["a", "b"], "array": range(0, 6, 2), "chdir": Path("/x y"), "hold": True,
     }  # fmt: skip
     assert dict(given(keywords)) == {
-        "cpus_per_task": "2", "time": "61", "begin": "2031-02-03T04:05:00", "hold": None, "deadline": "now+120",
+        "cpus_per_task": "2", "time": "61", "begin": "uts1927843200", "hold": None, "deadline": "now+120",
         "exclusive": None, "no_requeue": None, "nodelist": "a,b", "array": "0-4:2", "chdir": "/x y",
     }  # fmt: skip
+
+
+def test_the_two_passes_of_an_hour_that_comes_twice_are_told_apart():
+    summer, winter = (datetime(2031, 10, 26, hour, 30, tzinfo=UTC) for hour in (0, 1))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+        time.tzset()
+        read = [parse_moment(dict(given({"begin": each}))["begin"], 0) for each in (summer, winter)]
+    time.tzset()
+    assert read == [summer.timestamp(), winter.timestamp()]
 
 
 @pytest.mark.parametrize(
