@@ -67,6 +67,8 @@ def parse_moment(text: str, now_s: float, *, looks_back: bool = False) -> int:
                 year, *rest = _date(item)
                 usual = today[0] - (looks_back and rest[0] > today[1])
                 day, has_year = (year or usual, *rest), bool(year)  # type: ignore[assignment]
+            case "clock" if clock and text[item.start() - 1] == "-":  # an offset from UTC, as `date -Is` writes it
+                raise ValueError(text)
             case "clock":
                 clock = _clock(item)
             case "word" if (word := item["word"].lower()) in _CLOCKS:

@@ -268,6 +268,13 @@ def test_a_moment_is_the_one_that_slurm_takes_it_for(text: str, meant: str | Non
         assert time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(parse_moment(text, now_s))) == meant
 
 
+@pytest.mark.parametrize("text", ["2027-03-01T10:00:00-05:00", "2027-03-01 10:00 -05:00", "2027-03-01T10:00:00+05:00"])
+def test_an_offset_from_utc_is_not_taken_for_the_time_of_day(text):
+    """`date -Is` writes them. West of Greenwich Slurm's commands read five in the morning."""
+    with pytest.raises(ValueError):
+        parse_moment(text, 1797975180)
+
+
 @pytest.mark.parametrize(
     ("text", "meant"),
     [
