@@ -6,6 +6,7 @@ import pytest
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
+from flurm.bridge.jobs import steps
 from flurm.bridge.nodes import answers, launch, orders
 from flurm.bridge.readable import make_readable
 from flurm.bridge.shown.steps import step_layout
@@ -17,10 +18,18 @@ from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.resources import Resources
 from flurm.node.from_wire import launch_spec
 from protocol.codec import decode_body, encode_body
-from protocol.constants import EXTERN_STEP, MessageType
+from protocol.constants import EXTERN_STEP, NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.hostlist import expand
-from protocol.messages import AllocationInfoRequest, JobDescription, ReturnCode, ReturnCodeText, UserIdentity
+from protocol.messages import (
+    AllocationInfoRequest,
+    JobDescription,
+    ReturnCode,
+    ReturnCodeText,
+    StepCreateRequest,
+    StepId,
+    UserIdentity,
+)
 from protocol.versions import Version, by_name
 from tests.bridge.sent import ALICE, CONFIG, VERSIONS, Blobs, all_sent, ask, cluster, context, description, sent
 from tests.core.site import configured
@@ -313,3 +322,17 @@ def test_a_new_srun_is_told_to_speak_as_the_oldest_slurmd_of_its_job_where_it_ca
     asking = Context(state, Version.V26_05, ALICE, ALICE, 1, CONFIG)
     _, given = ask(MessageType.REQUEST_JOB_ALLOCATION_INFO, AllocationInfoRequest(job.id), asking)
     assert given.start_protocol_ver == by_name(told)
+
+
+@pytest.mark.parametrize(
+    ("srun", "daemon", "is_flurm", "is_refused"),
+    [("24.11", "22.05", False, True), ("24.11", "23.02", False, False), ("26.05", "22.05", True, False)],
+)
+def test_an_srun_too_new_for_its_nodes_gets_no_step_that_it_could_not_end(srun, daemon, is_flurm, is_refused):
+    theirs = sent("22.05", "sbatch-wrap", "REQUEST_BATCH_JOB_LAUNCH")
+    job, state = job_of("22.05", "sbatch-wrap", theirs.cred.credential, Blobs()), cluster()
+    node = state.nodes[job.node_names[0]].with_(facts=NodeFacts(protocol_version=by_name(daemon), is_flurm=is_flurm))
+    state = state.with_(jobs=state.jobs.set(job.id, job), nodes=state.nodes.set(node.name, node))
+    asked = StepCreateRequest(step_id=StepId(0, job.id, NO_VAL, NO_VAL), min_nodes=len(job.node_names))
+    answer = steps.create(asked, Context(state, by_name(srun), ALICE, ALICE, 1, CONFIG))
+    assert (f"srun {srun} cannot speak to slurmd {daemon} on {node.name}" in repr(answer)) == is_refused

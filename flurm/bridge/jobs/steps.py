@@ -29,6 +29,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import NO_STEPS, Srun, StepSpec, number_of
 from protocol import messages as wire
+from protocol import versions
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag
 from protocol.credential import launch_credential
 from protocol.errno import Errno
@@ -54,6 +55,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     _leave_the_choice(record, job)
     if record.num_tasks == record.cpu_count == NO_VAL:
         _fill_the_nodes(record, job, context.cluster)
+    if why := _too_new(record, job, context):
+        return Rejected(Refusal.NOT_SUPPORTED, why)
     refusal = _beyond_limits(record, job, context) or _not_built(record, job, context)
     if refusal is not None:
         return Rejected(refusal)
@@ -137,6 +140,20 @@ def _job_of(record: wire.StepCreateRequest, cluster: Cluster, version: int) -> J
         jobs = (cluster.jobs[each] for each in cluster.arrays.get(job_id, ()))
         return next((job for job in jobs if job.array is not None and job.array.task_id == task_id), None)
     return cluster.jobs.get(job_id)
+
+
+def _too_new(record: wire.StepCreateRequest, job: Job, context: Context) -> str | None:
+    """Why this srun cannot reach enough nodes of the job. Nor could it end its step, which would keep its CPUs."""
+    old = {
+        name: facts.protocol_version
+        for name in job.node_names
+        if (node := context.cluster.nodes.get(name)) and (facts := node.facts) and not facts.is_flurm
+        if 0 < facts.protocol_version < versions.spoken_by(context.version, facts.protocol_version)
+    }
+    if not old or len(job.node_names) - len(old) >= _given(record.min_nodes, 1):
+        return None
+    ours, theirs = versions.name(context.version), versions.name(min(old.values()))
+    return f"srun {ours} cannot speak to slurmd {theirs} on {fold([*old])}: take an older srun"
 
 
 def _beyond_limits(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
