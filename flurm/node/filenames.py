@@ -1,8 +1,9 @@
 r"""File name patterns of a job's input and output, as slurmd expands them.
 
 A replacement is `%` + optional width + letter; numbers are padded with zeros to the width (at most ten digits), words
-are not. `%%` is a percent sign, an unknown letter stays as it is written. A backslash anywhere switches expansion off
-for the whole name, and one backslash is taken off each that is there.
+are not. `%%` is a percent sign, an unknown letter stays as it is written. Of a width that no known letter follows
+only the last digit is left. A backslash anywhere switches expansion off for the whole name, and one backslash is taken
+off each that is there.
 
     %j job id       %A array's job id   %a array task id   %n node id (from 0)   %t task id (from 0)
     %J job[.step]   %x job name         %u user            %N host               %s step name ('batch')
@@ -16,7 +17,7 @@ import re
 
 from flurm.node.spec import BATCH_STEP, NO_VAL, LaunchSpec
 
-_PATTERN = re.compile(r"%0*([0-9]*)(.)", re.DOTALL)
+_PATTERN = re.compile(r"%([0-9]*)((?<=%)%|[A-Za-z]?)")
 _MAX_WIDTH = 10
 LONGEST_NAME = 4096
 """As long as Linux takes it for a file."""
@@ -30,15 +31,15 @@ def expand(pattern: str, spec: LaunchSpec, host: str, task_id: int = 0, kept: st
 
     def replace(match: re.Match[str]) -> str:
         width, letter = match[1], match[2]
-        if letter in kept:
+        if letter and letter in kept:
             return match[0]
         if letter == "%":
             return "%"
         if letter in words:
             return words[letter]
         if letter in numbers:
-            return f"{numbers[letter]:0{min(int(width[:3] or 0), _MAX_WIDTH)}d}"
-        return match[0]
+            return f"{numbers[letter]:0{min(int(width.lstrip('0')[:3] or 0), _MAX_WIDTH)}d}"
+        return width[-1] + letter if width else match[0]
 
     return _PATTERN.sub(replace, pattern)
 

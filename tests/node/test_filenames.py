@@ -20,6 +20,8 @@ TASK = msgspec.structs.replace(PLAIN, job_id=46, array_job_id=20, array_task_id=
         (r"bsl\ash_%j", "bslash_%j"),
         ("f_%q_%", "f_%q_%"),
         ("g_%%j_%0j", "g_%j_19"),
+        ("h_%3q_%20q_%3.o_%03", "h_3q_0q_3.o_3"),
+        ("i_%3%%_%1%j", "i_3%_119"),
         ("k_%h_%i_%c", "k_%h_%i_%c"),
         ("z_%15x_%3x", "z_nm_nm"),
         ("é_%j", "é_19"),
