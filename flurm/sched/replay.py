@@ -14,12 +14,13 @@ from flurm.core.around.programs import RESUME, RESUME_FAIL, SUSPEND
 from flurm.core.effects import Effect, LaunchBatch, Rejected, Reply, RuleFailed, Submitted, TerminateJob
 from flurm.core.federation import copies
 from flurm.core.jobs import acceptance, deadlines
+from flurm.core.jobs.dependencies import Look
 from flurm.core.nodes import reboots
 from flurm.core.nodes.power import rounds, states
 from flurm.core.records.buffers import Function
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason, Sleep
-from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.tables import put_node
 from flurm.core.recovery import outstanding
@@ -58,7 +59,9 @@ class Replay:
         groups_of: GroupsOf = lambda _: frozenset(),
         dampening: int = 1,
     ) -> None:
-        settings = cluster.settings.with_(prolog_slurmctld=(), epilog_slurmctld=(), mail_program=None, min_job_age_s=1)
+        settings = cluster.settings.with_(prolog_slurmctld=(), epilog_slurmctld=(), mail_program=None)
+        if not any(_delays(cluster)):  # a delay ends when the job that it counts from is forgotten
+            settings = settings.with_(min_job_age_s=1)
         self.cluster, self.now_s, self.plan = cluster.with_(settings=settings), now_s, Plan()
         self.runs: list[Job] = []
         self.too_late: list[Job] = []
@@ -186,8 +189,8 @@ class Replay:
         yield from (node.resume_s for node in (cluster.nodes.values() if cluster.pending else ()))
         timed = [cluster.jobs[job_id] for job_id in cluster.timed]
         yield from (moment_s for job in timed for moment_s in (job.spec.begin_s, job.spec.deadline_s))
-        has_delays = any(each.delay_min for job in timed for each in job.dependencies)
-        if self.plan.wake_s and (self.plan.wake_s != self.now_s + LOOK_AGAIN_S or has_delays):
+        yield from _ends_of_delays_s(cluster, self.now_s)
+        if self.plan.wake_s and (self.plan.wake_s != self.now_s + LOOK_AGAIN_S or any(_delays(cluster))):
             yield self.plan.wake_s
         if cluster.active and cluster.pending and (rules.priorities.weights or cluster.accounting.has_limits):
             yield self.now_s + rules.priorities.period_s
@@ -197,3 +200,18 @@ class Replay:
             yield self.now_s + rules.preempting.slice_s
         for each in cluster.reservations.values() if cluster.active or cluster.pending else ():
             yield from each.window(self.now_s) or ()
+
+
+def _delays(cluster: Cluster) -> Iterator[Dependency]:
+    """The conditions that count minutes from another job's start."""
+    return (each for job_id in cluster.timed for each in cluster.jobs[job_id].dependencies if each.delay_min)
+
+
+def _ends_of_delays_s(cluster: Cluster, now_s: int) -> Iterator[int]:
+    """When their minutes are over, and when the other job is forgotten."""
+    look = Look(cluster, now_s)
+    for delay in set(_delays(cluster)):
+        for other in look.targets(delay):
+            yield (other.start_s or other.end_s) + 60 * delay.delay_min
+            if other.state.is_finished:
+                yield other.end_s + cluster.settings.min_job_age_s
