@@ -10,6 +10,7 @@ from itertools import islice, takewhile
 from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.defaults import misses_its_deadline, time_limit_of, with_usual_memory
 from flurm.core.places import licenses
+from flurm.core.places.names import expand
 from flurm.core.places.placement import wanted_of
 from flurm.core.places.wanted import takes_whole_nodes
 from flurm.core.policy import tres
@@ -17,7 +18,7 @@ from flurm.core.policy.limits import Measure, name_of
 from flurm.core.policy.tally import Excess, Need, alone
 from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.enums import JobFlag, JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
@@ -99,6 +100,7 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
         return f"does not wait: it is {'COMPLETING' if job.is_completing else job.state.name}"
     if not job.priority:
         how = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
+        how = "since its last run has ended (SPECIAL_EXIT)" if job.flags & JobFlag.SPECIAL_EXIT else how
         return (
             f"is held {how}: `scontrol release {_to_type(job)}`{' by an operator' * (job.hold == 'admin')} lets it go"
         )
@@ -118,9 +120,12 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
     if job.reason is Reason.FED_JOB_LOCK:
         return "may start once the cluster that it was submitted to says that no other one does"
     left_s = job.spec.begin_s - now_s
+    if left_s <= 0:
+        return None
+    again = "was requeued, and " if job.restarts and job.spec.cronspec is None else ""
     if left_s > MOST_SECONDS:
-        return f"is not to begin before {_with_zone(job.spec.begin_s)}"
-    return f"is not to begin for another {counted(left_s, 'second')}" if left_s > 0 else None
+        return f"{again}is not to begin before {_with_zone(job.spec.begin_s)}"
+    return f"{again}is not to begin for another {counted(left_s, 'second')}"
 
 
 def _to_type(job: Job) -> str:
@@ -136,6 +141,9 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
     if verdict.excess is not None:
         return _of_limit(cluster, _lasting(cluster, job, verdict.excess), verdict.fits_smaller_nodes)
     if verdict.missing:
+        nodes = map(cluster.nodes.get, expand(verdict.missing))
+        if all(node is not None and node.flags & NodeFlag.POWERING_DOWN and not node.is_out for node in nodes):
+            return f"needs nodes that are powering down, and can be powered up after that: {verdict.missing}"
         return f"needs nodes that are out of service: {verdict.missing}"
     if verdict.leaving:
         return f"starts as soon as the nodes are rid of {counted(len(verdict.leaving), 'job')} told to leave"

@@ -8,6 +8,7 @@ from flurm.core.jobs.dependencies import parse
 from flurm.core.jobs.targets import Target
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, SharedResource
+from flurm.sched.replay import Replay
 from flurm.sched.why import why
 from tests.scheduling.site import Site, spec_of
 
@@ -240,3 +241,34 @@ def test_the_other_threads_of_jobs_cores_are_not_called_idle():
     site = Site("SelectTypeParameters=CR_CPU", threads, "PartitionName=p Nodes=two")
     *_, third = (site.run(partition="p") for _ in range(3))
     assert "0 of 4 CPUs in service are idle" in site.why(third)
+
+
+def test_a_job_that_was_requeued_is_told_so():
+    site = Site()
+    delayed, special = site.run(), site.run()
+    site.do(c.RequeueJob(0, Target(delayed), now_s=site.now_s))
+    site.do(c.RequeueJob(0, Target(special), hold=True, special_exit=True, now_s=site.now_s))
+    assert site.why(delayed).startswith("Job 1 was requeued, and is not to begin for another ")
+    assert site.why(special).startswith("Job 2 is held since its last run has ended (SPECIAL_EXIT): `scontrol release")
+
+
+def test_a_node_that_is_powering_down_is_not_called_out_of_service():
+    site = Site("SuspendProgram=/bin/off", "ResumeProgram=/bin/on", "SuspendTime=600")
+    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="power_down"))
+    site.do(c.LookAtPower(now_s=site.now_s))
+    job = site.run(required_nodes="n1")
+    assert site.why(job) == "Job 1 needs nodes that are powering down, and can be powered up after that: n1."
+    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="drain", reason="fan"))
+    site.wait()
+    assert site.why(job) == "Job 1 needs nodes that are out of service: n1."
+
+
+@pytest.mark.parametrize(("remembered_s", "minutes"), [(3600, 30), (300, 15)])
+def test_the_timetable_counts_a_delay_for_as_long_as_the_other_job_is_remembered(remembered_s, minutes):
+    site = Site()
+    site.cluster = site.cluster.with_(settings=site.cluster.settings.with_(min_job_age_s=remembered_s))
+    first = site.run(minutes=10)
+    site.do(c.SubmitJob(spec_of(), dependencies=parse(f"after:{first}+30"), now_s=site.now_s))
+    replay = Replay(site.cluster, site.now_s)
+    list(replay.moments())
+    assert (replay.runs[1].start_s - site.now_s) == 60 * minutes

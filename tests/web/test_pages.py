@@ -27,6 +27,7 @@ from flurm.web.pages import foresight, queue, words
 from flurm.web.pages.kinds import Kinds
 from protocol.versions import NEWEST
 from tests.application.controllers import until
+from tests.power.site import Cloud
 from tests.web.stage import PATIENCE_S, Visitor, campus, site_of, token_of, with_many_jobs
 
 NOBODY = pwd.getpwnam("nobody").pw_uid
@@ -347,3 +348,20 @@ def test_the_buttons_on_the_page_of_a_waiting_task_are_for_it_alone(stage, busy)
     root = Visitor(stage.port, token_of(stage.env, "root"))
     targets = [re.findall(r'name="job" value="(.*?)"', root.get(f"/jobs/{name}").html) for name in ("61_7", "61")]
     assert targets == [["61_7"], ["61_0-99"]]
+
+
+def test_a_job_whose_nodes_are_powering_up_tells_so(stage):
+    site = Cloud()
+    job = site.place("c1")
+    stage.show(site)
+    assert "waits until they are powered up" in Visitor(stage.port).get(f"/jobs/{job}").text
+
+
+def test_a_job_that_is_requeued_and_held_is_not_expected(stage):
+    site = Cloud()
+    job = site.place("n1")
+    site.do(c.RequeueJob(0, Target(job), hold=True, now_s=site.now_s))
+    site.do(c.EpilogDone(job, "n1", now_s=site.now_s))
+    stage.show(site)
+    text = Visitor(stage.port).get(f"/jobs/{job}").text
+    assert ("is held" in text, "Expected" in text) == (True, False)

@@ -18,7 +18,7 @@ from flurm.core.jobs.arrays import cancelled_of, label, records_of
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.outcome import is_operator
 from flurm.core.places.names import compress
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.gres import totals
 from flurm.core.records.jobs import Job
 from flurm.core.records.statuses import signal_text
@@ -68,11 +68,12 @@ def view(visit: Visit) -> dict[str, Any]:
     context, job, private = visit.context, visit.gathered["job"], visit.gathered["private"]
     row, steps = rows.Row(job, context), context.cluster.steps.get(job.id)
     samples = visit.site.meter.samples(job) if private.may_read else []
+    waits = job.state in (JobState.PENDING, JobState.SUSPENDED) or job.flags & JobFlag.CONFIGURING
     return {
         "job": job,
         "row": row,
         "task": _one_among_others(visit, job),
-        "why": why_for(job, context) if job.state in (JobState.PENDING, JobState.SUSPENDED) else "",
+        "why": why_for(job, context) if waits else "",
         "ending": _ending(job),
         "gres": totals(job.allocation.gres) if job.allocation else {},
         "dependencies": dependencies.describe(job.dependencies),
