@@ -30,7 +30,7 @@ from flurm.client.struck_out import Roll
 from flurm.core.records.enums import Reason
 from flurm.node.outputs import PIECE
 from protocol import messages as wire
-from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
+from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.job_output import OutputPiece
 
@@ -101,7 +101,7 @@ def end_of(names: list[str], controller: Controller, say: Callable[[str], None])
             for job in filter(jobs.is_pending, found):
                 if (reason := jobs.reason_word(job.state_reason)) in _STUCK and (name, reason) not in told:
                     told.add((name, reason))
-                    say(f"job {jobs.job_id_text(job)} will not start by itself: {reason}")
+                    say(f"job {jobs.job_id_text(job)} will not start by itself: {jobs.reason(job)}")
             if all(map(jobs.is_over, found)):
                 del waited[name]
                 yield from sorted(found, key=lambda job: job.array_task_id)
@@ -143,6 +143,16 @@ def show_output(name: str, controller: Controller, say: Callable[[str], None], *
             has_reason = (reason := jobs.reason(job)) != "None"  # the scheduler has yet to look at it
             if reason != said and (has_reason or not follows):
                 say(f"job {name} waits" + f": {(said := reason)}" * has_reason)
+        if not follows and _is_configuring(job):
+            say(f"job {name} waits: its nodes are being made ready")
+            break
+        if (
+            not follows
+            and jobs.is_pending(job)
+            and job.restart_cnt
+            and os.access(path := _path(job, "stdout"), os.F_OK)
+        ):
+            say(f"it has run before: see {path}")
         for stream in STREAMS:
             to: BinaryIO = getattr(sys, stream).buffer
             for piece in output.news(job, stream, must=is_last):
@@ -247,9 +257,10 @@ class Output:
                 return os.pread(file.fileno(), PIECE, offset), not self._node_gives
         except OSError as error:
             if must:
-                text = f"{path} cannot be had from {node} ({answer}), nor here ({error.strerror})"
-                is_gone = isinstance(answer, Refused) and answer.number == errno.ENOENT
-                raise (Removed(text, job) if is_gone else CommandError(text)) from error
+                number = answer.number if isinstance(answer, Refused) else None
+                said = "Slurm's slurmd gives no output" if number == errno.ENOTDIR != error.errno else answer
+                text = f"{path} cannot be had from {node} ({said}), nor here ({error.strerror})"
+                raise (Removed(text, job) if number == errno.ENOENT else CommandError(text)) from error
         return b"", False
 
 
@@ -257,6 +268,10 @@ def _show_or_explain(name: str, controller: Controller, say: Callable[[str], Non
     job = show_output(name, controller, say, follows=follows)
     if jobs.base(job) == JobState.CANCELLED and not job.batch_host:
         say(f"job {name} was cancelled while it waited")
+
+
+def _is_configuring(job: wire.JobInfo) -> bool:
+    return bool(job.job_state & JobStateFlag.CONFIGURING) and not jobs.is_over(job)
 
 
 def _path(job: wire.JobInfo, stream: str, nodes: Nodes | None = None) -> Path:

@@ -1,17 +1,21 @@
 """What `flurm run`, `logs` and `wait` make of a controller's answers, one after another."""
 
+import errno
+
 import pytest
+from msgspec.structs import replace
 
 from flurm.client import following
 from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.client.errors import CommandError, Refused
 from protocol import messages as wire
 from protocol.auth import NoneSigner
-from protocol.constants import NO_VAL, JobReason, JobState
+from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag
 from protocol.errno import Errno
 
 AWAY = Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
 OVER = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.COMPLETE)
+RUNS = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.RUNNING, batch_host="n1", array_task_id=NO_VAL)
 
 
 def waits(reason):
@@ -57,3 +61,29 @@ def test_a_wait_that_would_never_end_by_itself_says_so_once(answering):
     said, in_vain = [], waits(JobReason.DEP_INVALID)
     list(following.end_of(["7"], answering(waits(JobReason(1)), in_vain, in_vain, OVER), said.append))
     assert said == ["job 7 will not start by itself: DependencyNeverSatisfied"]
+
+
+def test_a_hold_is_called_as_squeue_calls_it(answering):
+    said, held = [], replace(waits(JobReason.HELD_USER), state_desc="launch failed requeued held")
+    list(following.end_of(["7"], answering(held, OVER), said.append))
+    assert said == ["job 7 will not start by itself: launch failed requeued held"]
+
+
+def test_a_job_whose_nodes_are_not_ready_has_no_output_yet(answering):
+    said, booting = [], replace(RUNS, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
+    following.show_output("7", answering(booting), said.append, follows=False)
+    assert said == ["job 7 waits: its nodes are being made ready"]
+
+
+def test_a_slurmd_is_said_to_give_no_output(answering, monkeypatch, tmp_path):
+    monkeypatch.setattr(following.Nodes, "ask", lambda *_: Refused(errno.ENOTDIR))
+    with pytest.raises(CommandError, match=r"from n1 \(Slurm's slurmd gives no output\), nor here \(No such file"):
+        following.show_output("7", answering(replace(RUNS, work_dir=str(tmp_path))), print, follows=False)
+
+
+def test_a_job_that_waits_again_tells_where_its_last_output_is(answering, tmp_path):
+    said, again = [], replace(waits(JobReason(1)), restart_cnt=1, work_dir=str(tmp_path), std_out="out")
+    following.show_output("7", answering(again), said.append, follows=False)
+    (tmp_path / "out").touch()
+    following.show_output("7", answering(again), said.append, follows=False)
+    assert said == [*["job 7 waits: Priority"] * 2, f"it has run before: see {tmp_path}/out"]
