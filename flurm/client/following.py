@@ -146,12 +146,8 @@ def show_output(name: str, controller: Controller, say: Callable[[str], None], *
         if not follows and _is_configuring(job):
             say(f"job {name} waits: its nodes are being made ready")
             break
-        if (
-            not follows
-            and jobs.is_pending(job)
-            and job.restart_cnt
-            and os.access(path := _path(job, "stdout"), os.F_OK)
-        ):
+        waits_again = jobs.is_pending(job) and job.restart_cnt
+        if not follows and waits_again and os.access(path := _path(job, "stdout"), os.F_OK):
             say(f"it has run before: see {path}")
         for stream in STREAMS:
             to: BinaryIO = getattr(sys, stream).buffer
