@@ -22,7 +22,7 @@ from actors.names import SCHEDULER
 from actors.net import agent, proposals
 from actors.sched_plugin import policies_of
 from flurm import nesting
-from flurm.bridge.shown.jobs import used_s
+from flurm.bridge.shown.jobs import state_number, used_s
 from flurm.bridge.shown.nodes import reserved
 from flurm.bridge.states import job_state
 from flurm.bridge.users import groups_of
@@ -405,7 +405,8 @@ def _place(job: Job) -> tuple[int, int, int]:
 
 def _queue_row(job: Job, now_s: int) -> dict[str, Any]:
     return _job_row(job) | {
-        "state": job_state(job.state if job.state == JobState.PENDING else int(job.state) | int(job.flags)),
+        "state": job_state(job.state if job.is_pending else state_number(job)),
+        "reason": job.reason_text or str(job.reason),
         "time_s": used_s(job, now_s),
         "nodes": fold(job.node_names),
     }

@@ -16,7 +16,7 @@ from flurm.sched.plan import Plan, plan
 from flurm.sched.queue import partitions_to_try, queue_order
 from flurm.sched.shapes import shape_of
 from flurm.sched.timeline import YEAR_S
-from flurm.sched.why import why
+from flurm.sched.why import is_expected, why
 
 
 class Explanation(msgspec.Struct, frozen=True):
@@ -53,7 +53,9 @@ def explain(
         sentences += _in_partition(cluster, job, cluster.partitions[name], now_s) if name in cluster.partitions else []
     starts_now, reason, start_s = _fate(decided, job)
     sentences[1:1] = [] if starts_now else [why(cluster, job, decided.verdicts, now_s)]
-    sentences.append(_verdict(starts_now, reason, start_s, now_s))
+    verdict = decided.verdicts.get(job_id)
+    is_told = verdict is None or is_expected(cluster, job, verdict, now_s)
+    sentences.append(_verdict(starts_now, reason, start_s if is_told else 0, now_s))
     return Explanation(job_id, tuple(sentences), position, starts_now, reason, start_s)
 
 
@@ -80,7 +82,7 @@ def _in_partition(cluster: Cluster, job: Job, partition: Partition, now_s: int) 
     if fits:
         return [*said, "By free resources alone it could start now."]
     idle = place(demand, Free.empty(free.layout, free.usable), shape.eligible) is not None
-    return [*said, "Its nodes are busy." if idle else "Without the nodes that are out of service it can never start."]
+    return [*said, "Its nodes are busy." if idle else "Without the nodes that are out of service it cannot start."]
 
 
 def _fate(decided: Plan, job: Job) -> tuple[bool, str | None, int]:

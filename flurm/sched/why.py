@@ -9,8 +9,9 @@ from itertools import islice, takewhile
 
 from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.defaults import misses_its_deadline, time_limit_of, with_usual_memory
+from flurm.core.nodes import reboots
 from flurm.core.places import licenses
-from flurm.core.places.names import expand
+from flurm.core.places.names import compress, expand
 from flurm.core.places.placement import wanted_of
 from flurm.core.places.wanted import takes_whole_nodes
 from flurm.core.policy import tres
@@ -20,7 +21,7 @@ from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job, JobSpec
-from flurm.core.records.nodes import Partition
+from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.sched.shapes import duration_s
@@ -36,13 +37,22 @@ MOST_SECONDS = 600
 
 def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int) -> str:
     """Where no verdict is at hand, the job's record has to do."""
-    said = _not_in_the_queue(job, now_s)
+    said = _not_in_the_queue(cluster, job, now_s)
     if said is None:
         verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
         said = _in_the_queue(cluster, job, verdict, verdicts, now_s)
         if verdict.start_s > now_s and not _stays_ahead(cluster, verdict):
             said += f"; {_when(cluster, job, verdict, now_s)}"
     return f"Job {arrays.shown_id(job)} {said}."
+
+
+def is_expected(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> bool:
+    """Whether the start that a pass has found is one to tell."""
+    return not (
+        _stays_ahead(cluster, verdict)
+        or _is_behind_an_endless_job(cluster, job, verdict, now_s)
+        or misses_its_deadline(cluster, job.spec, verdict.start_s)
+    )
 
 
 def _when(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str:
@@ -72,7 +82,7 @@ def _stays_ahead(cluster: Cluster, verdict: Verdict) -> bool:
 
 def _in_the_queue(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict], now_s: int) -> str:
     if verdict.part != job.id and (other := cluster.jobs.get(verdict.part)) is not None:
-        its = _not_in_the_queue(other, now_s) or (
+        its = _not_in_the_queue(cluster, other, now_s) or (
             _in_the_queue(cluster, other, verdict, verdicts, now_s)
             if other.id in verdicts
             else f"waits: {other.reason}"
@@ -85,19 +95,30 @@ def _in_the_queue(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mappin
     return _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts, now_s)
 
 
-def _not_in_the_queue(job: Job, now_s: int) -> str | None:
+def _not_pending(cluster: Cluster, job: Job) -> str | None:
     if job.state is JobState.SUSPENDED:
         return f"is suspended until {'an operator resumes it' if job.pause.by_hand else 'its CPUs are free again'}"
-    if job.is_elsewhere and job.is_pending:
-        return "is another cluster's to run: `squeue --federation` shows whose"
+    if job.state is JobState.PENDING and job.is_completing:
+        where = f" on {compress(cluster.names_in(job.completing))}" if job.completing else " by EpilogSlurmctld"
+        return f"was requeued, and waits until its last run is cleared away{where}"
     if job.flags & JobFlag.CONFIGURING:
         return f"has its nodes, and waits until they are {'powered up' if job.awaits_nodes else 'made ready for it'}"
     if job.flags & JobFlag.STAGE_OUT and job.state.is_finished:
         if job.reason is Reason.BURST_BUFFER_OPERATION:
             return f"is {job.state.name}, and its data could not be staged out ({job.reason_text})"
         return f"is {job.state.name}, and its data are being staged out"
-    if not job.is_pending:
-        return f"does not wait: it is {'COMPLETING' if job.is_completing else job.state.name}"
+    if job.is_stopped:
+        return f"is stopped by a signal, and its time runs on: `scancel -f -s CONT {_to_type(job)}` lets it go on"
+    if job.preparing:
+        return "has its nodes, and waits until their Prolog is over"
+    return None if job.is_pending else f"does not wait: it is {'COMPLETING' if job.is_completing else job.state.name}"
+
+
+def _not_in_the_queue(cluster: Cluster, job: Job, now_s: int) -> str | None:
+    if job.is_elsewhere and job.is_pending:
+        return "is another cluster's to run: `squeue --federation` shows whose"
+    if said := _not_pending(cluster, job):
+        return said
     if not job.priority:
         how = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
         how = "since its last run has ended (SPECIAL_EXIT)" if job.flags & JobFlag.SPECIAL_EXIT else how
@@ -117,6 +138,10 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
         return "cannot start as it is: each cluster that it may go to has declined it, and says why in its log"
     if job.flags & JobFlag.REVOKED:
         return "waits on other clusters of the federation: `squeue --sibling` shows why"
+    if cluster.federation is not None and not cluster.federation.here.starts_jobs:
+        return "cannot start on this cluster, which is INACTIVE in its federation"
+    if job.flags & JobFlag.STAGE_OUT:
+        return "was requeued, and waits until the data of its last run are staged out"
     if job.reason is Reason.FED_JOB_LOCK:
         return "may start once the cluster that it was submitted to says that no other one does"
     left_s = job.spec.begin_s - now_s
@@ -141,9 +166,11 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
     if verdict.excess is not None:
         return _of_limit(cluster, _lasting(cluster, job, verdict.excess), verdict.fits_smaller_nodes)
     if verdict.missing:
-        nodes = map(cluster.nodes.get, expand(verdict.missing))
+        nodes = [*map(cluster.nodes.get, expand(verdict.missing))]
         if all(node is not None and node.flags & NodeFlag.POWERING_DOWN and not node.is_out for node in nodes):
             return f"needs nodes that are powering down, and can be powered up after that: {verdict.missing}"
+        if all(node is not None and _serves_after_a_reboot(cluster, node, now_s) for node in nodes):
+            return f"needs nodes that reboot first: {verdict.missing}"
         return f"needs nodes that are out of service: {verdict.missing}"
     if verdict.leaving:
         return f"starts as soon as the nodes are rid of {counted(len(verdict.leaving), 'job')} told to leave"
@@ -161,6 +188,12 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
     if _stays_ahead(cluster, verdict):
         return f"would run into reservation {other.name}, which stays {counted(minutes, 'minute')} ahead{hint}"
     return f"would run into reservation {other.name}, from {on_the_wall(window[0])} to {_with_zone(window[1])}{hint}"
+
+
+def _serves_after_a_reboot(cluster: Cluster, node: Node, now_s: int) -> bool:
+    if node.reboot is None:
+        return False
+    return not reboots.come_back(cluster, node.with_(reboot=node.reboot.with_(issued_s=now_s)), now_s).is_out
 
 
 def _lasting(cluster: Cluster, job: Job, met: Excess) -> Excess:

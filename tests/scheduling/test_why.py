@@ -1,15 +1,24 @@
 """`flurm why` tells the cause that counts, where the obvious figures would point elsewhere."""
 
+import signal
+
 import pytest
 
+from flurm.console.names import _queue_row
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
+from flurm.core.apply import apply
 from flurm.core.jobs.dependencies import parse
 from flurm.core.jobs.targets import Target
+from flurm.core.records.enums import Reason
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, SharedResource
+from flurm.observer.application import _job
+from flurm.sched.explain import explain
 from flurm.sched.replay import Replay
 from flurm.sched.why import why
+from tests.buffers.site import Depot
+from tests.federation.league import INACTIVE, League
 from tests.scheduling.site import Site, spec_of
 
 SHORT = "PartitionName=short Nodes=n1 MaxTime=15"
@@ -272,3 +281,75 @@ def test_the_timetable_counts_a_delay_for_as_long_as_the_other_job_is_remembered
     replay = Replay(site.cluster, site.now_s)
     list(replay.moments())
     assert (replay.runs[1].start_s - site.now_s) == 60 * minutes
+
+
+def changed(site, job_id, **changes):
+    site.cluster = site.cluster.with_(jobs=site.cluster.jobs.set(job_id, site.job(job_id).with_(**changes)))
+    return job_id
+
+
+def debug_job(site, job_id):
+    return " ".join(explain(site.cluster, job_id, site.now_s).sentences)
+
+
+def observed(site, job_id):
+    return _job(_queue_row(site.job(job_id), site.now_s))[3::3]
+
+
+def test_a_job_that_has_its_nodes_and_does_not_work_is_told_why():
+    site = Site()
+    stopped, early = site.run(), changed(site, site.run(), preparing=1)
+    site.do(c.KillJob(0, Target(stopped), signal.SIGSTOP, now_s=site.now_s))
+    assert (
+        site.why(stopped) == "Job 1 is stopped by a signal, and its time runs on: `scancel -f -s CONT 1` lets it go on."
+    )
+    assert observed(site, stopped) == ["STOPPED", "n1"]
+    assert site.why(early) == "Job 2 has its nodes, and waits until their Prolog is over."
+
+
+def test_a_requeued_job_whose_last_run_is_being_cleared_away_waits():
+    site = Site()
+    job = site.run()
+    site.cluster = apply(site.cluster, c.RequeueJob(0, Target(job), now_s=site.now_s)).cluster
+    assert site.why(job) == "Job 1 was requeued, and waits until its last run is cleared away on n1."
+    assert observed(site, job) == ["COMPLETING", "n1"]
+
+
+def test_a_requeued_job_whose_data_are_staged_out_does_not_wait_for_room():
+    site = Depot()
+    job = site.run()
+    site.do(c.RequeueJob(0, Target(job), now_s=site.now_s))
+    site.do(c.EpilogDone(job, "n1", now_s=site.now_s))
+    assert debug_job(site, job).count("was requeued, and waits until the data of its last run are staged out") == 1
+
+
+def test_a_job_of_a_cluster_that_is_inactive_in_its_federation_is_told_so():
+    league = League()
+    job = league.a.submit()
+    league.states["a"] = INACTIVE
+    league.announce()
+    assert debug_job(league.a, job).endswith("cannot start on this cluster, which is INACTIVE in its federation.")
+
+
+@pytest.mark.parametrize(("next_state", "said"), [(None, "reboot first"), ("down", "are out of service")])
+def test_a_node_that_reboots_is_called_out_of_service_only_if_it_stays_so(next_state, said):
+    site = Site()
+    site.run(required_nodes="n1")
+    site.do(c.RebootNodes(0, "n1", asap=True, next_state=next_state, now_s=site.now_s))
+    job = site.run(required_nodes="n1")
+    assert site.why(job) == f"Job 2 needs nodes that {said}: n1."
+    assert "never" not in debug_job(site, job)
+
+
+@pytest.mark.parametrize(("minutes", "deadline_in_s"), [(UNLIMITED, 0), (60, 1200)])
+def test_debug_job_expects_no_start_that_why_does_not(minutes, deadline_in_s):
+    site = Site()
+    site.run(4, minutes)
+    job = site.run(deadline_s=deadline_in_s and site.now_s + deadline_in_s)
+    assert debug_job(site, job).endswith("The next pass lets it wait (Resources).")
+
+
+def test_the_observer_names_the_limit_as_squeue_does():
+    site = Site()
+    job = changed(site, site.submit(), reason=Reason.LIMIT, reason_text="AssocMaxJobsLimit")
+    assert observed(site, job) == ["PENDING", "AssocMaxJobsLimit"]

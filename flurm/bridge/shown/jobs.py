@@ -230,10 +230,14 @@ def reason_number(job: Job, version: int) -> int:
     return own if version >= Version.V24_11 or own <= REASONS[Reason.RESERVATION_DELETED] else general
 
 
+def state_number(job: Job) -> int:
+    """State and flags, as clients get them."""
+    number = int(job.state) | int(job.flags)
+    return number | int(JobStateFlag.STOPPED) if job.is_stopped else number
+
+
 def _show_state(info: JobInfo, job: Job, version: int) -> None:
-    info.job_state = int(job.state) | int(job.flags)
-    if job.pause.by_signal and job.state is JobState.RUNNING:
-        info.job_state |= int(JobStateFlag.STOPPED)
+    info.job_state = state_number(job)
     info.state_reason = reason_number(job, version)
     info.state_desc = (
         None if job.reason is Reason.LIMIT and info.state_reason != REASONS[job.reason] else job.reason_text

@@ -458,6 +458,11 @@ class Job(Record, frozen=True):
         return self.state is JobState.PENDING and not self.is_completing
 
     @property
+    def is_stopped(self) -> bool:
+        """Whether it runs, but for a SIGSTOP."""
+        return self.pause.by_signal and self.state is JobState.RUNNING
+
+    @property
     def resized_s(self) -> int:
         """When its last run has last given nodes back, or lost some; 0: never."""
         has_run = self.start_s and self.allocation is not None and self.state is not JobState.PENDING

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import time_limit_min, used_s
+from flurm.bridge.shown.jobs import state_number, time_limit_min, used_s
 from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.states import job_state
 from flurm.bridge.users import uid_of, user_name
@@ -79,11 +79,6 @@ def is_of(job: Job, user: str) -> bool:
     where they are nobody else's."""
     owner, uid = user_of(job), job.spec.user_id
     return user in (owner, str(uid)) or (user.lower() == owner.lower() and uid_of(user) in (None, uid))
-
-
-def state_number(job: Job) -> int:
-    """State and flags, as clients get them."""
-    return int(job.state) | int(job.flags)
 
 
 def cpus_of(job: Job) -> int:
