@@ -25,8 +25,10 @@ from flurm.core.records.reservations import Wish
 from flurm.web.page import PAGES
 from flurm.web.pages import foresight, queue, words
 from flurm.web.pages.kinds import Kinds
+from protocol.errno import Errno
 from protocol.versions import NEWEST
 from tests.application.controllers import until
+from tests.buffers.site import Depot
 from tests.power.site import Cloud
 from tests.web.stage import PATIENCE_S, Visitor, campus, site_of, token_of, with_many_jobs
 
@@ -365,3 +367,42 @@ def test_a_job_that_is_requeued_and_held_is_not_expected(stage):
     stage.show(site)
     text = Visitor(stage.port).get(f"/jobs/{job}").text
     assert ("is held" in text, "Expected" in text) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("status", "said"), [(253, "it ran out of memory"), (Errno.ESLURMD_IO_ERROR, "its files could not be opened")]
+)
+def test_what_a_node_tells_in_place_of_a_status_is_no_signal(stage, status, said):
+    site = Cloud()
+    job = site.place("n1")
+    site.do(c.BatchEnded(job, "n1", status, now_s=site.now_s))
+    stage.show(site)
+    text = Visitor(stage.port).get(f"/jobs/{job}").text
+    assert (f"It has ended: {said}" in text, "signal" in text) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("cause", "said"),
+    [
+        (c.UpdateNode(0, "n1", "down", "fan", now_s=1000), "It has ended: a node has failed"),
+        (c.ExpireJobs((1,), now_s=1000), "It has ended: its time was up"),
+        (c.KillJob(0, Target(1), 19, now_s=1000), "is stopped by a signal"),
+    ],
+)
+def test_a_job_that_is_ended_or_stopped_from_outside_is_given_no_exit_status(stage, cause, said):
+    site = Cloud()
+    job = site.place("n1", requeue=False)
+    site.do(cause)
+    stage.show(site)
+    text = Visitor(stage.port).get(f"/jobs/{job}").text
+    assert (said in text, "exit status" in text) == (True, False)
+
+
+def test_a_job_whose_data_could_not_be_staged_out_tells_so(stage):
+    site = Depot()
+    job = site.run()
+    site.do(c.BatchEnded(job, "n1", 0, now_s=site.now_s))
+    site.do(c.EpilogDone(job, "n1", now_s=site.now_s))
+    site.answer(job, failure="full")
+    stage.show(site)
+    assert "its data could not be staged out" in Visitor(stage.port).get(f"/jobs/{job}").text

@@ -15,6 +15,7 @@ from flurm.bridge.rights import unlisted_nodes
 from flurm.bridge.step_ids import to_wire
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.arrays import cancelled_of, label, records_of
+from flurm.core.jobs.lifecycle import OUT_OF_MEMORY
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.outcome import is_operator
 from flurm.core.places.names import compress
@@ -41,6 +42,13 @@ LONGEST_SCRIPT = 64 << 10
 ASKED_AGAIN_S = 30.0
 _ANSWERS = (Errno.ESLURM_JOB_SCRIPT_MISSING, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_INVALID_JOB_ID)
 """He may, but there is no script; he may not; the job has just gone."""
+_CAUSES = {
+    JobState.TIMEOUT: "its time was up",
+    JobState.NODE_FAIL: "a node has failed",
+    JobState.PREEMPTED: "it was preempted",
+    JobState.DEADLINE: "it has missed its deadline",
+    JobState.OUT_OF_MEMORY: "it ran out of memory",
+}
 
 
 class Private(NamedTuple):
@@ -68,12 +76,12 @@ def view(visit: Visit) -> dict[str, Any]:
     context, job, private = visit.context, visit.gathered["job"], visit.gathered["private"]
     row, steps = rows.Row(job, context), context.cluster.steps.get(job.id)
     samples = visit.site.meter.samples(job) if private.may_read else []
-    waits = job.state in (JobState.PENDING, JobState.SUSPENDED) or job.flags & JobFlag.CONFIGURING
     return {
         "job": job,
         "row": row,
         "task": _one_among_others(visit, job),
-        "why": why_for(job, context) if waits else "",
+        "why": why_for(job, context) if _waits(job) else "",
+        "cause": _cause(job),
         "ending": _ending(job),
         "gres": totals(job.allocation.gres) if job.allocation else {},
         "dependencies": dependencies.describe(job.dependencies),
@@ -187,8 +195,22 @@ def _stream(visit: Visit) -> str:
     return "stderr" if visit.query.get("stream") == "stderr" else "stdout"
 
 
+def _waits(job: Job) -> bool:
+    is_busy = job.flags & (JobFlag.CONFIGURING | JobFlag.STAGE_OUT) or job.preparing
+    return job.state in (JobState.PENDING, JobState.SUSPENDED) or job.is_stopped or bool(is_busy)
+
+
+def _cause(job: Job) -> str:
+    """What has ended it, if not its script."""
+    is_unopened = job.exit_status == Errno.ESLURMD_IO_ERROR
+    return "its files could not be opened" if is_unopened else _CAUSES.get(job.state, "")
+
+
 def _ending(job: Job) -> str:
-    """How its script has ended."""
+    """How its script has ended, where that is known."""
+    is_untold = job.state is JobState.NODE_FAIL or (not job.exit_status and job.state is not JobState.COMPLETED)
+    if is_untold or job.exit_status in (OUT_OF_MEMORY, Errno.ESLURMD_IO_ERROR):
+        return ""
     if not job.state.is_finished or not job.node_names or not 0 <= job.exit_status <= 0xFFFF:
         return ""
     if number := job.exit_status & 0x7F:
