@@ -10,8 +10,9 @@ from datetime import UTC, datetime, timedelta
 from flurm.bridge import states
 from flurm.client import following, jobs
 from flurm.client.texts import user_name
+from flurm.core.records.statuses import signal_text
 from protocol import messages as wire
-from protocol.constants import INFINITE, NO_VAL, JobState
+from protocol.constants import INFINITE, NO_VAL, JobReason, JobState
 from protocol.hostlist import expand
 
 __all__ = ["JobInfo", "NodeInfo", "job_infos", "node_info"]
@@ -76,7 +77,7 @@ def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
     own = None if job.array_task_id == NO_VAL or not job.array_job_id else job.array_task_id
     has = dict(each.partition("=")[::2] for each in (job.tres_alloc_str or job.tres_req_str or "").split(","))
     has_begun, is_over = bool(job.nodes) and not jobs.is_pending(job), jobs.is_over(job)
-    reason = jobs.reason(job)
+    reason = _reason(job)
     for task_id in jobs.task_ids(job.array_task_str) if job.array_task_str else [own]:
         if only not in (None, task_id):
             continue
@@ -117,6 +118,14 @@ def node_info(node: wire.NodeInfo) -> NodeInfo:
         gpus_used=_gpus(node.gres_used),
         features=tuple(filter(None, (node.features or "").split(","))),
     )
+
+
+def _reason(job: wire.JobInfo) -> str:
+    """In the words of 22.05, which are asked for, a script that a signal has killed could not be launched."""
+    number = job.exit_code & 0x7F if job.exit_code <= 0xFF else 0
+    if number and (jobs.base(job), job.state_reason) == (JobState.FAILED, JobReason.FAIL_LAUNCH):
+        return f"RaisedSignal:{number}({signal_text(number)})"
+    return jobs.reason(job)
 
 
 def _moment(since_epoch_s: int) -> datetime | None:

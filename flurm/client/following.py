@@ -30,7 +30,7 @@ from flurm.client.struck_out import Roll
 from flurm.core.records.enums import Reason
 from flurm.node.outputs import PIECE
 from protocol import messages as wire
-from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, ShowFlag
+from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.job_output import OutputPiece
 
@@ -104,7 +104,11 @@ def end_of(names: list[str], controller: Controller, say: Callable[[str], None])
                     say(f"job {jobs.job_id_text(job)} will not start by itself: {jobs.reason(job)}")
             if all(map(jobs.is_over, found)):
                 del waited[name]
-                yield from sorted(found, key=lambda job: job.array_task_id)
+                for job in sorted(found, key=lambda job: job.array_task_id):
+                    if job.job_state & JobStateFlag.STAGE_OUT:
+                        its = jobs.job_id_text(job)
+                        say(f"job {its} has ended, but its data are not staged out: {jobs.reason(job)}")
+                    yield job
 
 
 def kill(name: str, controller: Controller, number: int = signal.SIGKILL, flags: int = 0) -> None:
@@ -139,19 +143,17 @@ def show_output(name: str, controller: Controller, say: Callable[[str], None], *
     for waited in _looks([name], controller, say) if follows else [{name: known_of(name, controller)}]:
         job = one_with_a_script(name, waited[name])
         is_last = jobs.is_over(job) or not follows
-        if jobs.is_pending(job) and (is_last or time.monotonic() > began_s + WAITS_S):
-            has_reason = (reason := jobs.reason(job)) != "None"  # the scheduler has yet to look at it
+        is_early = _is_made_ready(job)
+        if (is_early or jobs.is_pending(job)) and (is_last or time.monotonic() > began_s + WAITS_S):
+            reason = "its nodes are being made ready" if is_early else jobs.reason(job)
+            has_reason = reason != "None"  # the scheduler has yet to look at it
             if reason != said and (has_reason or not follows):
                 say(f"job {name} waits" + f": {(said := reason)}" * has_reason)
-        if not follows and _is_configuring(job):
-            say(f"job {name} waits: its nodes are being made ready")
-            break
-        waits_again = jobs.is_pending(job) and job.restart_cnt
-        if not follows and waits_again and os.access(path := _path(job, "stdout"), os.F_OK):
-            say(f"it has run before: see {path}")
+        if not follows and jobs.is_pending(job):
+            _tell_of_last_run(job, say)
         for stream in STREAMS:
             to: BinaryIO = getattr(sys, stream).buffer
-            for piece in output.news(job, stream, must=is_last):
+            for piece in output.news(job, stream, must=is_last and not is_early):
                 to.write(piece)
                 to.flush()
         if is_last:
@@ -210,7 +212,7 @@ class Output:
 
         The file may be yet to come; where it `must` be there, raises CommandError.
         """
-        if jobs.is_pending(job) or (stream == "stderr" and job.std_err in (None, job.std_out)):
+        if jobs.is_pending(job) or _is_configuring(job) or (stream == "stderr" and job.std_err in (None, job.std_out)):
             return
         if not job.batch_host:
             if must and self._sibling(job) is not None:
@@ -262,8 +264,19 @@ class Output:
 
 def _show_or_explain(name: str, controller: Controller, say: Callable[[str], None], follows: bool) -> None:
     job = show_output(name, controller, say, follows=follows)
-    if jobs.base(job) == JobState.CANCELLED and not job.batch_host:
-        say(f"job {name} was cancelled while it waited")
+    if jobs.base(job) in _ENDS_IN_THE_QUEUE and not job.batch_host:
+        say(f"job {name} {_ENDS_IN_THE_QUEUE[jobs.base(job)]} while it waited")
+        _tell_of_last_run(job, say)
+
+
+def _tell_of_last_run(job: wire.JobInfo, say: Callable[[str], None]) -> None:
+    if job.restart_cnt and os.access(path := _path(job, "stdout"), os.F_OK):
+        say(f"it has run before: see {path}")
+
+
+def _is_made_ready(job: wire.JobInfo) -> bool:
+    """While the Prolog runs on some of its nodes, the script may have begun on the first."""
+    return _is_configuring(job) or (jobs.base(job) == JobState.RUNNING and job.state_reason == JobReason.PROLOG)
 
 
 def _is_configuring(job: wire.JobInfo) -> bool:
@@ -342,8 +355,11 @@ def _looks(
 
 _STUCK = (
     Reason.DEPENDENCY_NEVER_SATISFIED, Reason.HELD_USER, Reason.HELD_ADMIN, Reason.BAD_CONSTRAINTS,
-    Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG,
+    Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG, Reason.TOO_MUCH_MEMORY,
+    Reason.RESERVATION_DELETED, Reason.BURST_BUFFER_OPERATION, Reason.ACCOUNT_NOT_ALLOWED, Reason.QOS_NOT_ALLOWED,
+    Reason.INVALID_ACCOUNT, Reason.INVALID_QOS, "AssocMaxWallDurationPerJobLimit", "QOSMaxWallDurationPerJobLimit",
 )  # fmt: skip
 """Reasons that last until somebody does something."""
+_ENDS_IN_THE_QUEUE: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "has missed its deadline"}
 _NOT_YET = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)
 """What flurmd says before a job has begun to write."""

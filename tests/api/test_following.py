@@ -5,6 +5,7 @@ import errno
 import pytest
 from msgspec.structs import replace
 
+from flurm.api.records import job_infos
 from flurm.client import following
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -87,3 +88,60 @@ def test_a_job_that_waits_again_tells_where_its_last_output_is(answering, tmp_pa
     (tmp_path / "out").touch()
     following.show_output("7", answering(again), said.append, follows=False)
     assert said == [*["job 7 waits: Priority"] * 2, f"it has run before: see {tmp_path}/out"]
+
+
+@pytest.mark.parametrize(
+    "word",
+    [
+        "ReservationDeleted",
+        "BurstBufferOperation",
+        "MaxMemPerLimit",
+        "AccountNotAllowed",
+        "QOSNotAllowed",
+        "InvalidAccount",
+        "InvalidQOS",
+        "AssocMaxWallDurationPerJobLimit",
+        "QOSMaxWallDurationPerJobLimit",
+    ],
+)
+def test_wait_tells_of_other_reasons_that_last(answering, word):
+    said, (number,) = [], (each for each in JobReason if each.text == word)
+    list(following.end_of(["7"], answering(waits(number), OVER), said.append))
+    assert said == [f"job 7 will not start by itself: {word}"]
+
+
+def test_wait_tells_that_the_data_are_not_staged_out(answering):
+    said, state = [], JobState.COMPLETE | JobStateFlag.STAGE_OUT
+    list(following.end_of(["7"], answering(replace(RUNS, job_state=state, state_desc="full")), said.append))
+    assert said == ["job 7 has ended, but its data are not staged out: full"]
+
+
+def test_who_follows_a_job_is_told_once_that_its_nodes_are_not_ready(answering):
+    said, booting = [], replace(RUNS, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
+    following.show_output("7", answering(booting, booting, OVER), said.append, follows=True)
+    assert said == ["job 7 waits: its nodes are being made ready"]
+
+
+def test_a_job_in_its_prolog_may_have_no_output_yet(answering, monkeypatch, tmp_path):
+    monkeypatch.setattr(following.Nodes, "ask", lambda *_: Refused(Errno.ESLURM_INVALID_JOB_ID))
+    said, early = [], replace(RUNS, state_reason=JobReason.PROLOG, work_dir=str(tmp_path))
+    following.show_output("7", answering(early), said.append, follows=False)
+    assert said == ["job 7 waits: its nodes are being made ready"]
+
+
+@pytest.mark.parametrize(
+    ("state", "how"), [(JobState.CANCELLED, "was cancelled"), (JobState.DEADLINE, "has missed its deadline")]
+)
+def test_a_job_that_has_ended_in_the_queue_tells_so_and_where_its_last_output_is(answering, tmp_path, state, how):
+    said, ended = [], replace(waits(0), job_state=state, restart_cnt=1, work_dir=str(tmp_path), std_out="out")
+    (tmp_path / "out").touch()
+    following.show_outputs("7", answering(ended), said.append, follows=False)
+    assert said == [f"job 7 {how} while it waited", f"it has run before: see {tmp_path}/out"]
+
+
+@pytest.mark.parametrize(
+    ("status", "reason"), [(9, "RaisedSignal:9(Killed)"), (Errno.ESLURMD_IO_ERROR, "JobLaunchFailure")]
+)
+def test_python_does_not_call_a_death_by_signal_a_failed_launch(status, reason):
+    ended = replace(RUNS, job_state=JobState.FAILED, state_reason=JobReason.FAIL_LAUNCH, exit_code=status)
+    assert next(job_infos(ended)).reason == reason
