@@ -57,9 +57,11 @@ class Upkeep:
 
 def _reboot(program: str, features: str, slurm_conf: str) -> None:
     environment = os.environ | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
+    is_a_line = " " in program and not os.path.lexists(program)  # as "/sbin/shutdown -r now"
+    words = ["/bin/sh", "-c", f'{program} "$@"' if features else program, "sh"] if is_a_line else [program]
     try:
         done = subprocess.run(
-            [program, features] if features else [program],
+            [*words, features] if features else words,
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
+from actors.node_daemon import upkeep
 from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.constants import JobStateFlag, KillFlag, MessageType
@@ -517,3 +518,8 @@ def test_the_reboot_program_gets_the_features_that_the_node_shall_have(site):
     with pytest.raises(rpc.NoAnswer):
         site.node.ask(MessageType.REQUEST_REBOOT_NODES, RebootRequest(features="fast,big", node_list="n1"))
     assert site.said("reboot") == "1 fast,big"
+
+
+def test_the_reboot_program_may_have_arguments_of_its_own(tmp_path):
+    upkeep._reboot(f"cd {tmp_path} && touch now", "a;b c", "")
+    assert {each.name for each in tmp_path.iterdir()} == {"now", "a;b c"}
