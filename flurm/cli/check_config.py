@@ -15,12 +15,14 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
+from flurm.cli.site_programs import unrunnable
 from flurm.cli.site_scripts import missing_for_scripts
-from flurm.config.drop_in import load_drop_in
+from flurm.config.drop_in import is_controller_here, load_drop_in
 from flurm.config.errors import ConfigError
 from flurm.config.from_slurm import interpret
 from flurm.config.load import load
 from flurm.config.machine import this_machine
+from flurm.config.own_names import nodes_here
 from flurm.config.reconfigure import check_texts
 from flurm.config.records import Config
 from flurm.config.slurmconf import Grammar, State, read, read_slurm_conf
@@ -110,6 +112,9 @@ def _said_at_start(file: str) -> list[str]:
     of_lines: list[str] = []  # told already, under the name that was typed
     interpret(read_slurm_conf(config.slurm_conf or file), this_machine(), of_lines)
     missing = [f"{each}; {_NO_START}" for each in missing_for_scripts(config)]
+    is_controller, is_node = is_controller_here(config), bool(nodes_here(config.nodes, this_machine().hostname))
+    if is_controller or is_node:
+        missing += unrunnable(config, is_controller=is_controller, is_node=is_node)
     return [each for each in config.warnings if each not in of_lines] + missing
 
 

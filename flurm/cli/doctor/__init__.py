@@ -19,10 +19,12 @@ from flurm.cli.doctor import accounting, cgroups, clocks, cluster, keys, machine
 from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
 from flurm.cli.doctor.place import Place
 from flurm.cli.main import config_option
+from flurm.cli.site_programs import unrunnable
 from flurm.cli.site_scripts import missing_for_scripts
 from flurm.config import ConfigError
 from flurm.config.drop_in import is_controller_here
 from flurm.config.nearby import is_started, names_its_cluster, others_slurm_conf
+from flurm.config.own_names import nodes_here
 from flurm.config.show_cgroup import slips_beside
 from flurm.config.slurmdbd import hosts_in
 from flurm.os_errors import told
@@ -82,6 +84,7 @@ def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
     file = place.config.source or place.config.slurm_conf or others_slurm_conf(place.config)
     yield "config", ok(str(file or "no file: one machine, with the defaults"))
     yield from (("config", each) for each in _missing(place))
+    yield from (("config", each) for each in _programs(place))
     slips = slips_beside(place.config.slurm_conf) if place.config.slurm_conf else []
     for each in place.config.warnings:
         if each in slips:
@@ -119,6 +122,15 @@ def _missing(place: Place) -> Iterator[Finding]:
         )
     for each in missing_for_scripts(config) if is_controller else ():
         yield failure(each, "mend that: no controller starts here without it")
+
+
+def _programs(place: Place) -> Iterator[Finding]:
+    """The site's programs that this host is to run, and could not."""
+    config = place.config
+    is_controller = not place.is_node_alone and (not config.controllers or config.own_address is not None)
+    is_node = place.is_node_alone or config.embedded_node or bool(nodes_here(config.nodes, config.slurmd.node_name))
+    for each in unrunnable(config, is_controller=is_controller, is_node=is_node):
+        yield warning(each, "mend the file, or the key: it fails each time that it is called")
 
 
 def _show(area: str, finding: Finding) -> None:
