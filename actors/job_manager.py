@@ -161,6 +161,8 @@ class JobManager(GenServer[ControllerEnvironment]):
                 self.send_after(CLOCK_S, "clock")
             case Ended():
                 with self._failures.of("programs around jobs"):
+                    if self._programs.is_unrunnable(message):
+                        self._failures.tell("the site's programs", message.error or "")
                     over = self._programs.ended(message, self._cluster(), self.now_s())
                     if over is not None and self.system.env.published.in_charge:
                         self._execute(over)

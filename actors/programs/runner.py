@@ -28,7 +28,7 @@ from flurm.bridge.buffers import calls
 from flurm.bridge.jobs.programs import order_of
 from flurm.config.records import Config
 from flurm.core.around import mail
-from flurm.core.around.programs import MAIL
+from flurm.core.around.programs import MAIL, TRIGGER
 from flurm.core.commands import BufferCallDone, ProgramDone
 from flurm.core.records.buffers import Function
 from flurm.core.records.cluster import Cluster
@@ -206,6 +206,12 @@ class Programs:
             self._told[run.id] = (done, now_s)
         self._begin_waiting(cluster)
         return done
+
+    def is_unrunnable(self, ended: Ended) -> bool:
+        """Whether this is the end of a program that the configuration names, and that the keeper could not begin."""
+        run, _ = self._running.get(ended.run, (None, 0))
+        is_the_sites = run is not None and run.kind != TRIGGER and run.kind not in _OF_BUFFERS
+        return is_the_sites and (ended.error or "").startswith("cannot run ")
 
     def _is_over(self, number: int) -> None:
         run, _ = self._running.pop(number)

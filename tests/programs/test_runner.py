@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from actors.programs.runner import AGAIN_S, AT_ONCE, Ended, KeeperGone, Programs
 from flurm.config import Config
-from flurm.core.around.programs import EPILOG, MAIL, decide, forget
+from flurm.core.around.programs import EPILOG, MAIL, TRIGGER, decide, forget
 from flurm.core.commands import ProgramDone
 from flurm.core.records.cluster import Cluster
 
@@ -117,3 +117,11 @@ def test_a_controller_that_leads_no_more_kills_all_and_begins_all_when_it_leads_
     mine.keeper_gone(KeeperGone(1))
     mine.follow(forget(cluster, 1))
     assert (len(FakeKeeper.made), begun()) == (2, [2])
+
+
+def test_a_sites_program_that_does_not_start_is_known_from_one_that_fails_and_from_a_users():
+    mine, error = programs(), "cannot run /bin/tell: Permission denied"
+    mine.follow(with_runs(1, TRIGGER, with_runs(1, EPILOG)))
+    assert mine.is_unrunnable(Ended(1, error=error))
+    assert not mine.is_unrunnable(Ended(1, 256))
+    assert not mine.is_unrunnable(Ended(2, error=error))
