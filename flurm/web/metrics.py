@@ -17,9 +17,9 @@ from flurm.bridge import rights
 from flurm.bridge.context import Context
 from flurm.core.jobs.arrays import how_many
 from flurm.core.outcome import is_operator
-from flurm.core.records.enums import JobState, NodeFlag, NodeState
+from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.gres import GPU
-from flurm.core.records.nodes import Node
+from flurm.core.records.nodes import TAKEN_OUT, Node
 from flurm.otp import Dispatcher
 from flurm.web.viewer import Viewer
 from protocol.codec import message_name
@@ -124,7 +124,7 @@ def _nodes(nodes: list[Node]) -> Iterator[Metric]:
     yield GaugeMetricFamily("flurm_nodes_idle", "Idle nodes", idle)
     yield GaugeMetricFamily("flurm_nodes_allocated", "Nodes with jobs", allocated)
     yield GaugeMetricFamily("flurm_nodes_down", "Unreachable nodes", down)
-    drained = sum(1 for node in nodes if node.flags and node.flags & NodeFlag.DRAIN)
+    drained = sum(1 for node in nodes if node.flags and node.flags & TAKEN_OUT)
     yield GaugeMetricFamily("flurm_nodes_drained", "Nodes that take no new jobs, whatever else they are", drained)
 
 

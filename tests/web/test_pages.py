@@ -159,7 +159,7 @@ def test_a_job_tells_what_it_has_or_why_it_waits(stranger, busy):
 
 def test_the_map_has_load_gpus_and_reasons_and_many_nodes_become_squares(stranger, stage):
     shown = stranger.get("/nodes").text
-    assert re.search(r"gpu1 mixed CPUs \d+/32 Memory \d+ % a100 4/4", shown)
+    assert re.search(r"gpu1 mixed-? CPUs \d+/32 Memory \d+ % a100 4/4", shown)
     assert re.search(r"cpu07 drained .* DIMM 3 reports errors", shown)
     assert re.findall(r"<b>([a-z]\w+)</b>", stranger.get("/nodes?state=down").html) == ["cpu15"]
     assert len(re.findall(r"<b>gpu\d</b>", stranger.get("/nodes?q=a100").html)) == 6

@@ -34,6 +34,7 @@ __all__ = [
     "Load",
     "aliases",
     "hidden_nodes",
+    "marks_of",
     "node_info",
     "nodes_response",
     "one_node_response",
@@ -96,12 +97,25 @@ def _with_suspend_times(cluster: Cluster, infos: list[NodeInfo | None]) -> list[
 def _with_plans(cluster: Cluster, infos: list[NodeInfo | None], version: int) -> list[NodeInfo | None]:
     """Nodes with room say that they are PLANNED while a waiting job is promised them; before 24.11 idle ones alone."""
     states = (NodeState.IDLE, NodeState.MIXED) if version >= Version.V24_11 else (NodeState.IDLE,)
-    planned = reduce(or_, (cluster.jobs[job_id].planned_nodes for job_id in cluster.planned), 0)
+    planned = _planned(cluster)
     for info in filter(None, infos if planned else ()):
         node = cluster.nodes.get(info.name or "")
         if node is not None and planned >> node.index & 1 and node.shown_state in states:
             info.node_state |= int(NodeStateFlag.PLANNED)
     return infos
+
+
+def _planned(cluster: Cluster) -> int:
+    return reduce(or_, (cluster.jobs[job_id].planned_nodes for job_id in cluster.planned), 0)
+
+
+def marks_of(cluster: Cluster) -> dict[str, int]:
+    """By node, the flags that reservations and plans add to its state word, as the newest clients are told."""
+    flags = reserved(cluster)
+    for node in cluster.nodes_in(_planned(cluster) & (1 << len(cluster.node_order)) - 1):
+        if node.shown_state in (NodeState.IDLE, NodeState.MIXED):
+            flags[node.name] = flags.get(node.name, 0) | int(NodeStateFlag.PLANNED)
+    return flags
 
 
 def reserved(cluster: Cluster) -> dict[str, int]:

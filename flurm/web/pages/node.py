@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from flurm.bridge.rights import unlisted_nodes
-from flurm.bridge.shown.nodes import reserved
+from flurm.bridge.shown.nodes import marks_of
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import totals
 from flurm.core.records.nodes import Node
@@ -32,7 +32,7 @@ def view(visit: Visit) -> dict[str, Any]:
     jobs = list(listed(context, map(context.cluster.jobs.__getitem__, node.jobs)))
     return {
         "node": node,
-        "card": Card(node, reserved(context.cluster)),
+        "card": Card(node, marks_of(context.cluster)),
         "measured": visit.gathered["measured"],
         "gres": totals(node.devices),
         "used_gres": totals(node.used_gres),

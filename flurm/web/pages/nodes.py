@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from flurm.bridge.shown.nodes import reserved, state_word
+from flurm.bridge.shown.nodes import marks_of, state_word
 from flurm.bridge.states import node_state, with_use
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import GPU
@@ -39,7 +39,7 @@ class Load:
 
 
 class Card:
-    """A node for a template; `marks` are those of `reserved`."""
+    """A node for a template; `marks` are those of `marks_of`."""
 
     def __init__(self, node: Node, marks: Mapping[str, int]) -> None:
         self.node, self.load, self.group = node, Load([node]), _group(node)
@@ -61,7 +61,7 @@ def view(visit: Visit) -> dict[str, Any]:
     load, counts = Load(nodes), Counter(map(_group, nodes))
     if wanted := query.get("state"):
         nodes = [node for node in nodes if _group(node) == wanted]
-    before, marks = visit.before(len(nodes), PAGE), reserved(context.cluster)
+    before, marks = visit.before(len(nodes), PAGE), marks_of(context.cluster)
     away = [node for node in nodes if node.reason and not node.is_schedulable]
     return {
         "sees_nodes": visit.viewer.sees_nodes(),
@@ -80,7 +80,9 @@ def view(visit: Visit) -> dict[str, Any]:
 
 def _group(node: Node) -> str:
     if not node.is_schedulable:
-        return "down" if node.is_missed else "drained"
+        if node.is_missed:
+            return "down"
+        return "idle" if node.is_off and not node.is_out else "drained"
     return {NodeState.ALLOCATED: "allocated", NodeState.MIXED: "mixed"}.get(node.shown_state, "idle")
 
 
