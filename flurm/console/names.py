@@ -6,24 +6,20 @@ Everything that waits has a time limit of its own, so that a call into a busy pr
 
 from __future__ import annotations
 
-import difflib
 import getpass
 import heapq
 import inspect
 import os
 import re
-import time
 from collections.abc import Callable
 from typing import Any
 
 from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.names import SCHEDULER
-from actors.net import agent, proposals
 from actors.sched_plugin import policies_of
 from flurm import nesting
 from flurm.bridge.shown.jobs import state_number, used_s
-from flurm.bridge.shown.nodes import reserved
 from flurm.bridge.states import job_state
 from flurm.bridge.users import groups_of
 from flurm.console.accounting import Accounting
@@ -31,32 +27,26 @@ from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
 from flurm.console.fleet import Fleet
 from flurm.console.join_tokens import JoinTokens
+from flurm.console.nodes import NodeManagerCalls
+from flurm.console.part import Part
 from flurm.console.processes import Observer, Recon, Sys, find
 from flurm.console.refused import Refused
 from flurm.console.releases import Releases
 from flurm.console.show import plain
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
-from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import records_named, shown_id
 from flurm.core.jobs.targets import Target, parse_target
-from flurm.core.places.free import Free
-from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeState
-from flurm.core.records.gres import GPU
+from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
-from flurm.core.records.nodes import Node
-from flurm.core.reservations import access
 from flurm.log_levels import LEVELS
 from flurm.sched.explain import explain
-from protocol.constants import NodeStateFlag
 from protocol.hostlist import fold
 
 __all__ = ["namespace"]
 
 CALL_S = 5.0
-POLL_S = 0.1
 CYCLE_S = 35.0
 MOST_JOBS = 200
 
@@ -93,37 +83,7 @@ def namespace(system: ControllerSystem) -> dict[str, Any]:
     return names
 
 
-class _Part:
-    """A part of the controller, by way of its running system."""
-
-    def __init__(self, system: ControllerSystem) -> None:
-        self._system = system
-
-    def __repr__(self) -> str:
-        calls = [name for name, _ in inspect.getmembers(self, callable) if not name.startswith("_")]
-        return f"<{type(self).__name__}: {', '.join(calls)}>"
-
-    @property
-    def _cluster(self) -> Cluster:
-        return self._system.env.published.cluster
-
-    def _carry_out(self, command: c.AnyCommand) -> Any:
-        published, own = self._system.env.published, self._system.env.config.member_name
-        if not published.has_vote(own):
-            raise Refused(f"{own} is no member of the cluster: do it on one that is")
-        try:
-            reply = proposals.propose(self._system, command, lambda: published.is_alone)
-        except proposals.Unconfirmed as error:
-            raise Refused(str(error)) from None
-        if isinstance(reply, Rejected):
-            raise Refused(reply.text or reply.code.value)
-        return reply
-
-    def _now_s(self) -> int:
-        return int(self._system.now_s())
-
-
-class ClusterCalls(_Part):
+class ClusterCalls(Part):
     """The controller as a whole."""
 
     def status(self) -> dict[str, Any]:
@@ -165,7 +125,7 @@ class ClusterCalls(_Part):
         return self._cluster
 
 
-class Scheduler(_Part):
+class Scheduler(Part):
     """The scheduler engine."""
 
     def status(self) -> dict[str, Any]:
@@ -197,78 +157,7 @@ class Scheduler(_Part):
         return "\n".join(found.sentences)
 
 
-class NodeManagerCalls(_Part):
-    """Nodes."""
-
-    def list_nodes(self) -> list[dict[str, Any]]:
-        """Every node: state, CPUs and memory in use, why it is out of service."""
-        cluster = self._cluster
-        marks = {name: "MAINT" if its & NodeStateFlag.MAINT else "RESERVED" for name, its in reserved(cluster).items()}
-        return [_node_row(cluster.nodes[name], marks.get(name)) for name in cluster.node_order]
-
-    def available_resources(self) -> dict[str, Any]:
-        """What a job outside of reservations could get right now: free cores, memory and GPUs, node by node."""
-        cluster = self._cluster
-        free = _unreserved(cluster)
-        rows = [_free_row(free, index) for index in bits_of(free.usable)]
-        return {
-            "usable_nodes": len(rows),
-            "nodes": sum(node.state is not NodeState.FUTURE for node in cluster.nodes.values()),
-            "free_cpus": sum(row["cpus"] for row in rows),
-            "free_cores": free.cores_in(free.usable),
-            "free_memory_mib": sum(row["memory_mib"] for row in rows),
-            "free_gpus": sum(row["gpus"] for row in rows),
-            "by_node": rows,
-        }
-
-    def register_test(self, name: str) -> str:
-        """Ask a node daemon to register, step by step, and say where it fails and what to do."""
-        cluster = self._cluster
-        node = cluster.nodes.get(name)
-        if node is None:
-            near = difflib.get_close_matches(name, cluster.nodes, 1)
-            hint = f"; did you mean {near[0]}?" if near else ""
-            raise Refused(f"no node {name} is configured{hint}")
-        if node.state is NodeState.FUTURE:
-            return f"{name} is a FUTURE node: `scontrol update nodename={name} state=resume` once it is there."
-        if node.is_off:
-            return f"{name} is powered down: `scontrol update nodename={name} state=power_up` sends for it."
-        said = [f"{name} is configured at {node.address or node.hostname or name}, port {node.port}."]
-        answers: list[agent.Sent] = []
-        before_s = self._system.env.published.registered_s.get(name)
-        agent.carry_out(agent.Task(agent.Kind.REGISTER, name), 0, cluster, self._system.env, answers.append)
-        if not answers[0].done:
-            said.append(f"It does not answer: {answers[0].error}.")
-            said.append(
-                "Is flurmd or slurmd running there, does the name resolve, is the port open, is munge.key the same?"
-            )
-        else:
-            said.append(f"It answers, and was asked to register ({answers[0].duration_us / 1000:.1f} ms).")
-            said.append(self._await_registration(name, before_s))
-            node = self._cluster.nodes.get(name, node)
-            said.append(
-                f"The controller has it as {_node_row(node)['state']}{f': {node.reason}' if node.reason else ''}."
-            )
-        doubt = self._system.env.failures.lasting().get("nodes", "")
-        return "\n".join([*said, f"Within the last minute: {doubt}."] if doubt.startswith(f"{name}: ") else said)
-
-    def _await_registration(self, name: str, before_s: float | None) -> str:
-        """The daemon registers by a connection of its own, which may fail where the question has not."""
-        published, deadline_s = self._system.env.published, time.monotonic() + CALL_S
-        if not published.in_charge:
-            return f"Whether it registers shows on the controller that leads ({published.leader or 'none does'})."
-        while published.registered_s.get(name) == before_s:
-            if time.monotonic() > deadline_s:
-                return (
-                    f"No registration has come in {CALL_S:.0f} s: it may not reach the controller, or be another "
-                    "node's daemon. See its log, and `flurm doctor` on both hosts."
-                )
-            time.sleep(POLL_S)
-        time.sleep(POLL_S)  # for what follows from it to be committed
-        return "It has registered."
-
-
-class JobManagerCalls(_Part):
+class JobManagerCalls(Part):
     """Jobs."""
 
     def list_jobs(self, state: str | None = None, limit: int = MOST_JOBS) -> list[dict[str, Any]]:
@@ -298,7 +187,7 @@ class JobManagerCalls(_Part):
         return found
 
 
-class Health(_Part):
+class Health(Part):
     """The health checker."""
 
     def check(self) -> dict[str, Any]:
@@ -306,7 +195,7 @@ class Health(_Part):
         return plain(self._system.call("flurm_health_checker", "health", CALL_S))
 
 
-class Log(_Part):
+class Log(Part):
     """What is logged."""
 
     def set_primary_config(self, key: str, value: str) -> str:
@@ -350,39 +239,6 @@ def _named(cluster: Cluster, name: int | str) -> Job | None:
     return next(iter(records_named(cluster, target)), None)
 
 
-def _unreserved(cluster: Cluster) -> Free:
-    free = Free.of(cluster)
-    for each in (each for each in cluster.reservations.values() if each.has_begun):
-        if not each.cores:
-            free.usable &= ~access.nodes_of(cluster, each)
-        for index, cores in access.cores_of(cluster, each).items():
-            free.close(index, cores)
-        for index, grants in access.grants_of(cluster, each).items():
-            free.grant(index, grants)
-    return free
-
-
-def _free_row(free: Free, index: int) -> dict[str, Any]:
-    node = free.layout.nodes[index]
-    return {
-        "node": node.name,
-        "cpus": free.core_counts[index] * node.cpus_per_core,
-        "memory_mib": free.memory[index],
-        "gpus": sum(each.count for each in free.stock(index) if each.name == GPU),
-    }
-
-
-def _node_row(node: Node, mark: str | None = None) -> dict[str, Any]:
-    return {
-        "node": node.name,
-        "state": "+".join(filter(None, [node.shown_state.name, *(flag.name for flag in node.flags), mark])),
-        "cpus": f"{node.taken_cpus}/{node.cpus}",
-        "memory_mib": f"{node.used.memory_mib}/{node.real_memory_mib}",
-        "jobs": len(node.jobs),
-        "reason": node.reason,
-    }
-
-
 def _job_row(job: Job) -> dict[str, Any]:
     """`id` is what scancel takes for this record; the first part of a heterogeneous job stands for all of them."""
     return {
@@ -416,7 +272,7 @@ def _help(names: dict[str, Any]) -> str:
     lines = ["Python, with these names (and the documented spelling, flurm_scheduler:status().):", ""]
     for name, value in names.items():
         if isinstance(
-            value, _Part | Accounting | Backups | Consensus | Fleet | JoinTokens | Releases | Sys | Recon | Observer
+            value, Part | Accounting | Backups | Consensus | Fleet | JoinTokens | Releases | Sys | Recon | Observer
         ):
             for method, function in inspect.getmembers(value, inspect.ismethod):
                 if not method.startswith("_"):

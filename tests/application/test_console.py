@@ -86,7 +86,7 @@ def test_a_node_that_answers_and_does_not_register_is_not_called_well(tmp_path, 
         tell(agent.Sent(task, attempt, reached=True, done=True))
 
     monkeypatch.setattr(agent, "carry_out", answered)
-    monkeypatch.setattr(names, "CALL_S", 0.05)
+    monkeypatch.setattr("flurm.console.nodes.REGISTERS_S", 0.05)
     with running(tmp_path) as controller:
         monkeypatch.setattr(names.NodeManagerCalls, "_cluster", World(nodes=1).cluster)
         assert "No registration has come" in names.NodeManagerCalls(controller.system).register_test("n1")

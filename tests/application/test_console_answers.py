@@ -4,15 +4,19 @@ from types import SimpleNamespace
 
 import pytest
 
+from actors.failures import Failures
 from actors.health_checker import census
+from actors.net import agent
 from actors.published import Published
 from flurm.console import names
 from flurm.console.refused import Refused
 from flurm.core.commands import RegisterNode, SubmitJob, SuspendJob, UpdateNode, UpdatePartition
 from flurm.core.jobs.targets import Target, parse_array
+from flurm.core.records.enums import NodeFlag
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.tables import put_node
 from tests.power.site import Cloud
 from tests.scheduling.site import Site, spec_of
 
@@ -20,7 +24,7 @@ from tests.scheduling.site import Site, spec_of
 def console(part, site):
     published = Published()
     published.cluster = site.cluster
-    env = SimpleNamespace(published=published, config=site.config)
+    env = SimpleNamespace(published=published, config=site.config, failures=Failures(lambda: 0))
     return part(SimpleNamespace(env=env, now_s=lambda: site.now_s))
 
 
@@ -59,6 +63,21 @@ def test_what_is_reserved_is_not_available_from_when_it_begins():
     assert free(site) == [2, 3, 2000, 0]
     listed = console(names.NodeManagerCalls, site).list_nodes()
     assert [row["state"] for row in listed] == ["IDLE+MAINT", "IDLE+RESERVED", "IDLE"]
+
+
+def test_a_node_that_is_kept_for_a_waiting_job_is_listed_as_planned():
+    site = Site()
+    job = site.job(site.submit()).with_(planned_nodes=1)
+    site.cluster = site.cluster.with_(jobs={job.id: job}, planned={job.id})
+    assert [row["state"] for row in console(names.NodeManagerCalls, site).list_nodes()] == ["IDLE+PLANNED", "IDLE"]
+
+
+def test_a_silent_node_that_was_told_to_reboot_is_said_to_be_booting(monkeypatch):
+    site, silent = Site(), SimpleNamespace(done=False, error="refused")
+    site.cluster = put_node(site.cluster, site.cluster.nodes["n1"].with_(flags=NodeFlag.REBOOT_ISSUED))
+    monkeypatch.setattr(agent, "carry_out", lambda *words: words[-1](silent))
+    nodes = console(names.NodeManagerCalls, site)
+    assert ["booting" in nodes.register_test(name) for name in ("n1", "n2")] == [True, False]
 
 
 def test_a_controller_that_is_no_member_says_so_rather_than_wait_for_a_leader():

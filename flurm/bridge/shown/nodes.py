@@ -38,7 +38,6 @@ __all__ = [
     "node_info",
     "nodes_response",
     "one_node_response",
-    "reserved",
     "state_word",
 ]
 
@@ -111,14 +110,14 @@ def _planned(cluster: Cluster) -> int:
 
 def marks_of(cluster: Cluster) -> dict[str, int]:
     """By node, the flags that reservations and plans add to its state word, as the newest clients are told."""
-    flags = reserved(cluster)
+    flags = _reserved(cluster)
     for node in cluster.nodes_in(_planned(cluster) & (1 << len(cluster.node_order)) - 1):
         if node.shown_state in (NodeState.IDLE, NodeState.MIXED):
             flags[node.name] = flags.get(node.name, 0) | int(NodeStateFlag.PLANNED)
     return flags
 
 
-def reserved(cluster: Cluster) -> dict[str, int]:
+def _reserved(cluster: Cluster) -> dict[str, int]:
     """By node, the flags that reservations add to its state word while they last."""
     flags: dict[str, int] = {}
     for each in (each for each in cluster.reservations.values() if each.has_begun):
