@@ -254,9 +254,10 @@ class Output:
             with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
                 return os.pread(file.fileno(), PIECE, offset), not self._node_gives
         except OSError as error:
-            if must:
-                number = answer.number if isinstance(answer, Refused) else None
-                said = "Slurm's slurmd gives no output" if number == errno.ENOTDIR != error.errno else answer
+            number = answer.number if isinstance(answer, Refused) else 0
+            is_secret = isinstance(error, PermissionError) and number in _NEVER and job.user_id != os.getuid()
+            if must or is_secret:
+                said = answer if number == error.errno else _NEVER.get(number, answer)
                 text = f"{path} cannot be had from {node} ({said}), nor here ({error.strerror})"
                 raise (Removed(text, job) if number == errno.ENOENT else CommandError(text)) from error
         return b"", False
@@ -363,3 +364,8 @@ _STUCK = (
 _ENDS_IN_THE_QUEUE: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "has missed its deadline"}
 _NOT_YET = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)
 """What flurmd says before a job has begun to write."""
+_NEVER: dict[int, str] = {
+    errno.ENOTDIR: "Slurm's slurmd gives no output",
+    Errno.ESLURM_USER_ID_MISSING: "the job is another user's",
+}
+"""What a node says that will give none of it later either."""

@@ -1,6 +1,7 @@
 """What `flurm run`, `logs` and `wait` make of a controller's answers, one after another."""
 
 import errno
+import os
 
 import pytest
 from msgspec.structs import replace
@@ -80,6 +81,21 @@ def test_a_slurmd_is_said_to_give_no_output(answering, monkeypatch, tmp_path):
     monkeypatch.setattr(following.Nodes, "ask", lambda *_: Refused(errno.ENOTDIR))
     with pytest.raises(CommandError, match=r"from n1 \(Slurm's slurmd gives no output\), nor here \(No such file"):
         following.show_output("7", answering(replace(RUNS, work_dir=str(tmp_path))), print, follows=False)
+
+
+@pytest.mark.parametrize(
+    ("number", "said"),
+    [(Errno.ESLURM_USER_ID_MISSING, "the job is another user's"), (errno.ENOTDIR, "gives no output")],
+)
+def test_output_that_is_another_users_secret_is_not_taken_for_none_yet(answering, monkeypatch, number, said):
+    def denied(*_):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    output, theirs = following.Output(answering()), replace(RUNS, user_id=os.getuid() + 1)
+    with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{said}.*Permission denied"):
+        patched.setattr(following.Nodes, "ask", lambda *_: Refused(number))
+        patched.setattr(following.os, "open", denied)
+        list(output.news(theirs, "stdout", must=False))
 
 
 def test_a_job_that_waits_again_tells_where_its_last_output_is(answering, tmp_path):
