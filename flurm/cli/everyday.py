@@ -53,7 +53,7 @@ def _in_own_words() -> Iterator[None]:
     except Refused as error:
         raise click.ClickException(error.message or str(error)) from error
     except (CommandError, NotSetUp) as error:
-        text = str(error).replace("sbatch: error: ", "")
+        text = re.sub("(sbatch|stats): error: ", "", str(error))
         forms = (form for options, form in _FORMS if re.fullmatch(f"Invalid --(?:{options}) specification", text))
         raise click.ClickException(": expected ".join([text, *forms])) from error
 

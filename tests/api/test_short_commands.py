@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from flurm.cli import everyday, main, run, stats, submit
 from flurm.client import following, submitting
 from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.client.errors import CommandError, Refused
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.errno import Errno
@@ -77,3 +77,14 @@ def test_a_job_that_has_run_twice_is_one_job_of_the_week():
     run = SimpleNamespace(job=wire.DbJob(jobid=7, elapsed=5), has=lambda _: 1, cpu_us=int)
     figures = stats._figures([run, run])
     assert (figures["jobs"], figures["cpu_held_s"]) == (1, 10)
+
+
+def test_what_the_accounts_refuse_is_called_an_error_once(monkeypatch):
+    def refusing(program, _):
+        raise CommandError(f"{program}: error: Invalid user id: x")
+
+    monkeypatch.undo()
+    monkeypatch.setattr(everyday, "configured", lambda: Controller([], NoneSigner(0, 0, "here")))
+    monkeypatch.setattr(everyday, "AnyRelease", lambda controller: controller)
+    monkeypatch.setattr(stats, "accounts", refusing)
+    assert CliRunner().invoke(stats.command, ["--user", "x"]).output == "Error: Invalid user id: x\n"
