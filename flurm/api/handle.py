@@ -83,7 +83,8 @@ class Job:
 
     def tasks(self) -> list[Job]:
         """The tasks of an array in their order; of another job, itself."""
-        return [self.task(each.task_id) for each in self._infos() if each.task_id is not None] or [self]
+        own = (each.task_id for each in self._infos() if each.id == self.id)  # a task may go by a number of its own
+        return [self.task(task_id) for task_id in own if task_id is not None] or [self]
 
     def task(self, task_id: int) -> Job:
         """One task of an array."""
@@ -133,10 +134,17 @@ class Job:
                 raise
 
     def signal(self, number: int) -> None:
-        """Send a signal to the script, what it has started, and the job's steps."""
+        """Send a signal to the script, what it has started, and the job's steps; of an array, to the tasks that run."""
         if (number := whole("number", number, 1)) >= signals.NSIG:
             raise ValueError(f"there is no signal {number}")
-        self._kill(number, KillFlag.FULL_JOB)
+        try:
+            self._kill(number, KillFlag.FULL_JOB)
+        except Refused as error:  # Slurm tells of the tasks that wait, when those that run have had it
+            if error.number != Errno.ESLURM_TRANSITION_STATE_NO_UPDATE or not self._runs_in_part():
+                raise
+
+    def _runs_in_part(self) -> bool:
+        return {"RUNNING", "PENDING"} <= {each.state for each in self._infos()}
 
     def _is_of(self, controller: Controller) -> bool:
         """Whether its number means it there too. A host may have several names, and a federation shares its numbers."""

@@ -6,10 +6,12 @@ import flurm
 from flurm.api.handle import submitted
 from flurm.bridge.context import Context
 from flurm.client import following, remembered
+from flurm.client.errors import Refused
 from flurm.config import Config
 from protocol import messages as wire
 from protocol.codec import decode_body
 from protocol.constants import JobState, MessageType, ShowFlag
+from protocol.errno import Errno
 from protocol.versions import Version
 from tests.bridge.sent import ask
 from tests.core.world import ALICE, World
@@ -92,3 +94,28 @@ def test_a_task_that_has_run_and_is_forgotten_was_not_cancelled(site, has_histor
     else:
         array._roll._since_s -= site.config.min_job_age
     assert array.wait() == 0
+
+
+def test_a_task_that_was_struck_out_has_the_partition_and_the_submission_of_its_array(site):
+    array = site.submit()
+    site.world.kill(f"{site.id}_2")
+    struck, other = array.task(2).info(), array.task(1).info()
+    assert (struck.partition, struck.submitted) == (other.partition, other.submitted)
+
+
+def test_a_task_that_is_named_by_its_own_number_is_its_only_task(site):
+    (number,) = site.world.cluster.active
+    task = flurm.Job(site, number)
+    assert task.tasks() == [task]
+
+
+def test_a_signal_that_the_running_tasks_have_got_is_not_refused_for_those_that_wait(site):
+    def as_slurm(*_):
+        raise Refused(Errno.ESLURM_TRANSITION_STATE_NO_UPDATE)
+
+    array, site.ask = site.submit(), as_slurm
+    array.signal(10)
+    site.world.kill(f"{site.id}_0")
+    for none_runs in (array, array.task(1)):
+        with pytest.raises(flurm.Refused):
+            none_runs.signal(10)

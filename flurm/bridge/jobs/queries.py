@@ -89,7 +89,10 @@ def job_info_single(request: wire.JobIdRequest, context: Context) -> Answer:
     show_flags = rights.shown(context, request.show_flags)
     jobs = [job for job in _seen(context, _job_id(request)) if request.show_flags & ShowFlag.ALL or not is_revoked(job)]
     if jobs and show_flags & ShowFlag.STRUCK_OUT:
-        jobs += [job.with_(id=0, script=jobs[0].script) for job in cancelled_of(context.cluster, _job_id(request))]
+        like, struck = jobs[0], cancelled_of(context.cluster, _job_id(request))
+        jobs += [
+            job.with_(id=0, script=like.script, partition=like.partition, submit_s=like.submit_s) for job in struck
+        ]
     return _jobs(context, jobs, show_flags & ~int(ShowFlag.STRUCK_OUT)) if jobs else _NO_SUCH_JOB
 
 
