@@ -14,7 +14,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import describe
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.reservations import Reservation, Wish, lets_in
+from flurm.core.records.reservations import PURGE_AFTER_S, Reservation, Wish, lets_in
 from flurm.core.reservations import access
 from flurm.sched.admission import is_in_its_groups
 from flurm.sched.calendars import utc_offset_s
@@ -175,6 +175,7 @@ def _shown(cluster: Cluster, known: Reservation) -> wire.ReservationInfo:
         setattr(shown, name, ",".join(getattr(known, field)) or None)
     for field, name in FIELDS.items():
         setattr(shown, name, getattr(known, field))
+    shown.purge_comp_time = known.purge_after_s or PURGE_AFTER_S
     return shown
 
 

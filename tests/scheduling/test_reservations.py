@@ -178,6 +178,25 @@ def test_one_for_a_qos_takes_jobs_of_that_qos():
     assert site.states(site.run(reservation="r", qos="course")) == "RUNNING"
 
 
+@pytest.mark.parametrize(("flags", "stays"), [("MAINT", True), ("PURGE_COMP", False)])
+def test_one_that_is_imported_is_purged_only_with_the_flag_though_slurmctld_tells_a_time_of_each(flags, stays):
+    site = Site()
+    site.reserve(flags=flags, nodes="n1")
+    (told,) = listed(site, 0)
+    told.purge_comp_time = 300
+    site.cluster = site.cluster.with_(
+        reservations=site.cluster.reservations.set("r", reservation_of(told, 0, site.now_s))
+    )
+    site.wait(301)
+    assert ("r" in site.cluster.reservations) is stays
+
+
+def test_one_that_is_never_purged_is_shown_with_the_time_that_the_flag_would_bring():
+    site = Site()
+    site.reserve(nodes="n1")
+    assert listed(site, 0)[0].purge_comp_time == 300
+
+
 def test_one_that_is_imported_is_shown_as_it_was():
     site = Site("Licenses=a:2")
     site.reserve(flags="DAILY", nodes="n[1-2]", core_counts=(3,), plain={"licenses": "a:1"})

@@ -15,6 +15,8 @@ DAY_S = 24 * 3600
 PERIODS_S = {"HOURLY": 3600, "DAILY": DAY_S, "WEEKDAY": DAY_S, "WEEKEND": DAY_S, "WEEKLY": 7 * DAY_S}
 CORRECTION_S = 3 * 3600
 """A clock that goes back by more was wrong: what recurs goes by the new time. After less, nothing happens twice."""
+PURGE_AFTER_S = 300
+"""How long one with the flag PURGE_COMP may be idle, unless it says otherwise."""
 Window = tuple[int, int]
 """A start and an end."""
 

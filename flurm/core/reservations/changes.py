@@ -10,7 +10,7 @@ from flurm.core.places import features
 from flurm.core.policy.terms import qos_named
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.reservations import PERIODS_S, Reservation, Wish
+from flurm.core.records.reservations import PERIODS_S, PURGE_AFTER_S, Reservation, Wish
 from flurm.core.reservations import choosing, upkeep
 from flurm.core.reservations.access import admits, gres_of, jobs_in, nodes_of
 
@@ -81,7 +81,7 @@ def _with_flags(new: Reservation, wish: Wish) -> Reservation:
         raise _Refused(Refusal.NOT_SUPPORTED, _FLOATS)
     if len(PERIODS_S.keys() & new.flags) > 1 or (new.has("REPLACE", "REPLACE_DOWN") and new.has("STATIC", "MAINT")):
         raise _Refused(Refusal.NOT_SUPPORTED, "these flags contradict each other")
-    return new.with_(purge_after_s=(new.purge_after_s or 300) if new.has("PURGE_COMP") else 0)
+    return new.with_(purge_after_s=(new.purge_after_s or PURGE_AFTER_S) if new.has("PURGE_COMP") else 0)
 
 
 def _with_times(new: Reservation, wish: Wish, now_s: int) -> Reservation:

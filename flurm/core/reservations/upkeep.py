@@ -35,7 +35,8 @@ def tended(cluster: Cluster, known: Reservation, now_s: int, utc_offset_s: int) 
     if now_s >= known.at(now_s).end_s:
         may_over_run = now_s < known.end_s + cluster.scheduling.over_run_s
         return known if may_over_run and any(job.id in cluster.active for job in jobs_in(cluster, known.name)) else None
-    if known.has_begun and known.purge_after_s and now_s >= max(known.start_s, known.used_s) + known.purge_after_s:
+    is_purged = known.has_begun and known.has("PURGE_COMP")  # one that was imported has a time without the flag too
+    if is_purged and now_s >= max(known.start_s, known.used_s) + known.purge_after_s:
         return known.with_(used_s=now_s) if any(jobs_in(cluster, known.name)) else None
     return _with_nodes_of_today(cluster, known, now_s).with_(has_begun=_has_begun(known, now_s))
 

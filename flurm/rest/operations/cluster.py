@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from flurm.config import ConfigError
 from flurm.config.from_slurm import node_line
+from flurm.core.records.reservations import PURGE_AFTER_S
 from flurm.net import rpc
 from flurm.net.persistent import TurnedDown
 from flurm.rest import versions
@@ -185,7 +186,7 @@ def _reserve(call: Call) -> Result:
     for wish in wishes:
         same = [each for each in there if each.name == wish.name]
         is_purged = any(each.flags != NO_VAL64 and each.flags & ReservationFlag.PURGE_COMP for each in (wish, *same))
-        if wish.purge_comp_time not in (0, NO_VAL) and not is_purged:
+        if wish.purge_comp_time not in (0, PURGE_AFTER_S, NO_VAL) and not is_purged:
             call.scene.warn("'purge_completed.time' has no effect without the flag PURGE_COMP", "purge_completed/time")
         if same:
             call.ask(MessageType.REQUEST_UPDATE_RESERVATION, wish)
