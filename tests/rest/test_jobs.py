@@ -122,6 +122,14 @@ def test_a_change_may_be_a_form_or_json_that_is_called_so_or_yaml_with_tags(serv
     assert served.job(job_id)["comment"] == comment
 
 
+@pytest.mark.parametrize(
+    ("count", "nodes", "tasks"), [({}, 2, 6), ({"nodes": "1"}, 1, 3), ({"maximum_nodes": 1}, 1, 3)], ids=str
+)
+def test_a_job_that_names_nodes_and_no_count_has_its_tasks_on_each(served, count, nodes, tasks):
+    job = served.job(served.submit(hold=True, required_nodes=["n1", "n2"], tasks_per_node=3, **count))
+    assert (job["node_count"], job["tasks"]) == (number(nodes), number(tasks))
+
+
 def test_who_allocates_is_told_that_no_script_is_run(served):
     answer = served.door(USER).ask("POST", f"{SLURM}/job/allocate", {"job": submission(script=SCRIPT)["job"]})
     assert [each["source"] for each in answer.json["warnings"]] == ["script"]

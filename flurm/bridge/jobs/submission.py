@@ -28,6 +28,7 @@ from flurm.core.jobs.targets import ArrayRequest, parse_array
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import NO_VAL, NO_VAL64, JobFlag
+from protocol.hostlist import expand
 from protocol.messages import JobDescription, JobDescriptionList
 
 __all__ = [
@@ -157,6 +158,7 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
     if refusal is not None:
         return refusal
     fields.setdefault("requeue", context.config.job_requeue)
+    fields |= _node_count(fields)
     fields |= _task_count(fields)
     if fields.get("mail_type"):
         fields["mail_user"] = mail_address(fields.get("mail_user"), owner.uid, context)
@@ -207,6 +209,14 @@ def _kill_invalid_dependency(flags: int) -> bool | None:
     if flags & _KILL:
         return True
     return False if flags & _KEEP else None
+
+
+def _node_count(fields: dict[str, object]) -> dict[str, object]:
+    """sbatch counts the nodes that a job names; REST and other programs leave that to the controller."""
+    if "min_nodes" in fields or not fields.get("required_nodes"):
+        return {}
+    named, most = len(set(expand(str(fields["required_nodes"])))), fields.get("max_nodes")
+    return {"min_nodes": min(named, most) if isinstance(most, int) else named}
 
 
 def _task_count(fields: dict[str, object]) -> dict[str, object]:
