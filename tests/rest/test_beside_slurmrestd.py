@@ -125,6 +125,18 @@ def test_the_same_submission_and_change_give_the_same_job(site):
         assert set() < environments[0] <= environments[1]
 
 
+def test_a_signal_without_flags_reaches_the_script(site):
+    base = f"/slurm/v0.0.{VERSIONS[site.release][-1]}"
+    script = "#!/bin/sh\ntrap 'exit 5' USR1; touch up.$SLURM_JOB_ID; for i in $(seq 150); do sleep 0.1; done"
+    job = JOB | {"hold": False, "environment": ["PATH=/bin:/usr/bin"], "time_limit": 1, "memory_per_node": 10}
+    for door in (site.theirs("alice"), site.ours("alice")):
+        job_id = door.ask("POST", f"{base}/job/submit", {"script": script, "job": job}).json["job_id"]
+        site.until(f"[ -e /mnt/alice/up.{job_id} ]")
+        assert door.ask("DELETE", f"{base}/job/{job_id}?signal=USR1").status == 200
+        site.until(f"sacct -Xnj {job_id} | grep -qE 'FAILED|COMPLETED'")
+        assert site.does(f"sacct -XnPj {job_id} -o exitcode") == "5:0\n", door.where
+
+
 def test_the_same_changes_of_accounts_give_the_same_registry(site):
     base = f"/slurmdb/v0.0.{VERSIONS[site.release][-1 if site.release == '26.05' else 0]}"
     cpus, nine = [{"type": "cpu", "count": 5}], {"set": True, "number": 9}

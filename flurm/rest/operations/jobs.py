@@ -22,7 +22,7 @@ from flurm.rest.tables.descriptions import BATCH_JOB, CHANGE, DESCRIPTION, SIGNA
 from flurm.rest.tables.holdings import LAYOUT
 from flurm.rest.tables.jobs import JOB, id_of
 from protocol import messages as wire
-from protocol.constants import BATCH_STEP, JOB_STATE_END, NO_VAL, NOBODY, JobFlag, MessageType, ShowFlag
+from protocol.constants import BATCH_STEP, JOB_STATE_END, NO_VAL, NOBODY, JobFlag, KillFlag, MessageType, ShowFlag
 from protocol.errno import Errno, errno_text
 
 __all__ = ["JOBS", "OPERATIONS", "SINCE"]
@@ -154,6 +154,7 @@ def _results(answer: Any) -> list[wire.JobArrayError]:
 
 def _signal_one(call: Call) -> Result:
     call.query.jobs_array = [job_name(_named(call.name))]
+    call.query.flags = call.query.flags or int(KillFlag.FULL_JOB)
     failed = call.ask(MessageType.REQUEST_KILL_JOBS, call.query).jobs
     if call.scene.version < 42:  # their answer has no other place for it
         refused = (each for each in failed if each.error_code != Errno.ESLURM_ALREADY_DONE)
