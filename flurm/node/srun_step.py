@@ -57,6 +57,8 @@ class SrunStep(StepManager):
         self.pmi = PmiServer(self.loop, self.srun["pmi"], self._give_up) if self.srun["pmi"] else None
         self.launch_rc = 0
         self.is_launched = False
+        self.is_to_be_suspended = False
+        """Once it is launched: a task that is stopped before is never ready, and srun gives up waiting for it."""
         self.told: list[dict[str, Any]] = []
         self.untold: list[Child] = []
         self.tell_at_s: float | None = None
@@ -179,6 +181,8 @@ class SrunStep(StepManager):
             child.let_go()
             if not child.lives:
                 self._has_ended(child)
+        if self.is_to_be_suspended and not self.ending.has_begun:
+            self.ending.suspend()
 
     def _tell_srun(self, event: dict[str, Any]) -> None:
         self.told.append({"event": "tasks", "number": len(self.told), **event})
@@ -273,6 +277,9 @@ class SrunStep(StepManager):
         if command["do"] == "pmi":
             if self.pmi is not None:
                 self.pmi.fence_is_over(base64.b64decode(command["data"]))
+            return
+        if command["do"] in ("suspend", "resume") and not self.is_launched:
+            self.is_to_be_suspended = command["do"] == "suspend"
             return
         if command == {"do": "signal", "signum": int(signal.SIGKILL), "target": "all"}:
             command = {"do": "terminate", "grace_s": 0, "reason": ""}

@@ -12,6 +12,7 @@ import pytest
 
 from actors.node_daemon import upkeep
 from flurm.net import rpc
+from flurm.node.ending import SUSPEND_NOTICE_S
 from protocol.auth import Signer
 from protocol.constants import JobStateFlag, KillFlag, MessageType
 from protocol.errno import Errno
@@ -350,6 +351,23 @@ def test_a_step_that_was_on_its_way_when_its_job_was_suspended_stops_too(site, i
         site.node.code(MessageType.REQUEST_SUSPEND_INT, SuspendStep(job_id=7, op=1))
         until(lambda: task.status() != psutil.STATUS_STOPPED)
     assert not list(site.place.glob("**/pauses/7"))
+
+
+@thorough_only
+def test_srun_hears_of_the_launch_of_a_step_that_is_suspended_while_it_opens_its_files(site):
+    site.start()
+    site.jobs.add(7)
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    os.mkfifo(slow := site.place / "slow")
+    slow.chmod(0o666)
+    with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
+        request = srun.request("sleep", "600", ofname=str(slow))
+        site.node.code(MessageType.REQUEST_SUSPEND_INT, SuspendStep(job_id=7, op=0))
+        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, request).body.return_code == 0
+        time.sleep(SUSPEND_NOTICE_S + 1)  # by then whatever is to be stopped is
+        with open(os.open(slow, os.O_RDONLY | os.O_NONBLOCK)):
+            task = psutil.Process(srun.launched().local_pids[0])
+            until(lambda: task.status() == psutil.STATUS_STOPPED)
 
 
 @thorough_only
