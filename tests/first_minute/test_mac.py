@@ -25,6 +25,7 @@ FOR_LINUX = {
     "actors/net/peers/connection.py": "several controllers, which a Mac refuses",
     "actors/net/peers/wire.py": "the same",
     "flurm/cli/daemons/daemon.py": "in the place of Slurm's daemons",
+    "flurm/cli/site_programs.py": "an access control list, where there are such",
     "flurm/node/cgroups.py": "control groups",
     "flurm/node/identity.py": "the way back to root, for SPANK plugins alone",
     "flurm/node/pmix/server.py": "PMIx",

@@ -27,11 +27,14 @@ class Cook(GenServer):
 
 @pytest.fixture
 def kitchen():
-    gate, system = threading.Event(), System()
+    gate, system, before = threading.Event(), System(), set(threading.enumerate())
     system.start(Supervisor(children=(Child("cook", Cook, {"gate": gate}),)), "kitchen")
     yield system
     gate.set()
     system.stop()
+    for thread in set(threading.enumerate()) - before:
+        if "peels" in thread.name:  # the next test would count it as left behind
+            thread.join()
 
 
 def threads_of(system, name):

@@ -68,7 +68,7 @@ def test_output_is_its_owners_and_is_read_with_his_rights(site):
     job = batch(site, f"-o {LOCAL}/mine --wrap 'echo secret'")
     assert site.does(f"flurm logs -f {job}", "root") == "secret\n"
     done = site.tries(f"flurm logs {job}", "bob")
-    assert (done.stdout, done.exit) == ("", 1) and "Invalid user id" in done.stderr
+    assert (done.stdout, done.exit) == ("", 1) and "the job is another user's" in done.stderr
     done = site.tries(f"flurm run -o {LOCAL}/link ln -sf /mnt/cluster/munge.key {LOCAL}/link")
     assert (done.stdout, done.exit) == ("", 1) and "Permission denied" in done.stderr
 
