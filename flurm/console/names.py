@@ -41,7 +41,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.log_levels import LEVELS
-from flurm.sched.explain import explain
+from flurm.sched.explain import explain, no_such_job
 from protocol.hostlist import fold
 
 __all__ = ["namespace"]
@@ -151,10 +151,9 @@ class Scheduler(Part):
         """Why a job waits, from the data that decides it; a task is named by a text, "12_3"."""
         cluster = self._cluster
         job = _named(cluster, job_id)
-        if job is None and not str(job_id).isdecimal():
-            return f"There is no job {job_id}."
-        found = explain(cluster, job.id if job else int(job_id), self._now_s(), groups_of=groups_of)
-        return "\n".join(found.sentences)
+        if job is None:
+            return no_such_job(job_id)
+        return "\n".join(explain(cluster, job.id, self._now_s(), groups_of=groups_of).sentences)
 
 
 class JobManagerCalls(Part):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
+from flurm.core.federation.orders import may_start
 from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.places.placement import Free, place, wanted_of
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
@@ -37,7 +39,7 @@ def explain(
     """Run the pass that would run now and tell what it makes of the job."""
     job = cluster.jobs.get(job_id)
     if job is None:
-        return Explanation(job_id, (f"There is no job {job_id}.",))
+        return Explanation(job_id, (no_such_job(job_id),))
     if not job.is_pending:
         return Explanation(job_id, (why(cluster, job, {}, now_s),))
     cluster, order, outlooks = admitted(cluster, queue_order(cluster, now_s), groups_of)
@@ -53,10 +55,18 @@ def explain(
         sentences += _in_partition(cluster, job, cluster.partitions[name], now_s) if name in cluster.partitions else []
     starts_now, reason, start_s = _fate(decided, job)
     sentences[1:1] = [] if starts_now else [why(cluster, job, decided.verdicts, now_s)]
+    if starts_now and job.tie is not None and not may_start(cluster, job):
+        sentences.append("There is room for it, once the cluster that it was submitted to lets this one start it.")
+        return Explanation(job_id, tuple(sentences), position, reason=str(Reason.FED_JOB_LOCK))
     verdict = decided.verdicts.get(job_id)
     is_told = verdict is None or is_expected(cluster, job, verdict, now_s)
     sentences.append(_verdict(starts_now, reason, start_s if is_told else 0, now_s))
     return Explanation(job_id, tuple(sentences), position, starts_now, reason, start_s)
+
+
+def no_such_job(job_id: int | str) -> str:
+    """What is said of a number or a task that nothing has."""
+    return f"There is no job {job_id}."
 
 
 def _in_partition(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> list[str]:

@@ -117,6 +117,8 @@ def _not_pending(cluster: Cluster, job: Job) -> str | None:
 def _not_in_the_queue(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if job.is_elsewhere and job.is_pending:
         return "is another cluster's to run: `squeue --federation` shows whose"
+    if job.state is JobState.RUNNING and job.preempted_s:
+        return f"is preempted, and may run for another {counted(max(0, job.end_s - now_s), 'second')}"
     if said := _not_pending(cluster, job):
         return said
     if not job.priority:

@@ -13,6 +13,7 @@ from flurm.core.records.buffers import BufferTerms, Pools
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.ties import Phase
+from flurm.sched.explain import explain
 from flurm.sched.why import why
 from protocol.versions import Version
 from tests.core.world import ALICE, BOB, ROOT, World, code
@@ -203,6 +204,17 @@ def test_flurm_why_says_that_the_matter_is_another_clusters():
     asked = (league.a, runs), (league.a, waits), (league.b, waits)
     said = [why(member.cluster, member.job(job), {}, 1000) for member, job in asked]
     assert all(map(str.__contains__, said, ("another cluster's to run", "waits on other clusters", "may start once")))
+
+
+def test_debug_job_promises_no_start_without_the_lock():
+    league = League()
+    job = league.a.submit(clusters="b")
+    league.talk()
+    before = explain(league.b.cluster, job, 1000)
+    assert not before.starts_now and before.sentences[-1].startswith("There is room for it, once the cluster")
+    assert league.b.schedule() == []
+    league.talk()
+    assert explain(league.b.cluster, job, 1000).sentences[-1] == "The next pass starts it."
 
 
 def test_an_origin_that_is_away_holds_up_only_its_own_jobs():
