@@ -56,6 +56,11 @@ class Ended(msgspec.Struct, frozen=True):
     output: str = ""
     answer: str = ""
 
+    @property
+    def never_began(self) -> bool:
+        """Whether the keeper could not start it."""
+        return (self.error or "").startswith("cannot run ")
+
 
 class KeeperGone(msgspec.Struct, frozen=True):
     """The keeper of this number has ended, and its programs with it."""
@@ -211,7 +216,7 @@ class Programs:
         """Whether this is the end of a program that the configuration names, and that the keeper could not begin."""
         run, _ = self._running.get(ended.run, (None, 0))
         is_the_sites = run is not None and run.kind != TRIGGER and run.kind not in _OF_BUFFERS
-        return is_the_sites and (ended.error or "").startswith("cannot run ")
+        return is_the_sites and ended.never_began
 
     def _is_over(self, number: int) -> None:
         run, _ = self._running.pop(number)

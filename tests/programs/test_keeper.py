@@ -80,7 +80,7 @@ def test_a_program_that_is_not_there_is_told_of_and_the_next_one_runs(keeper, to
     keeper.begin(order(1, "/nonexistent/program"))
     first = told.get(timeout=PATIENCE_S)
     assert first.run == 1
-    assert first.error.startswith("cannot run /nonexistent/program")
+    assert first.never_began and first.error.startswith("cannot run /nonexistent/program")
     keeper.begin(order(2, "/bin/true", env={"NAME": "with a \0 in it"}))
     assert told.get(timeout=PATIENCE_S).error.startswith("cannot run /bin/true")
     keeper.begin(shell(3, "exit 0"))
