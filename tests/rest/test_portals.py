@@ -9,14 +9,16 @@ import time
 import pytest
 
 from flurm.rest.scene import Failure, Scene
-from flurm.rest.tables import filters
-from flurm.rest.tables.descriptions import DESCRIPTION, completed
+from flurm.rest.tables import filters, registry
+from flurm.rest.tables.descriptions import BATCH_JOB, DESCRIPTION, completed
 from flurm.rest.tables.nodes import NODE_UPDATE
 from flurm.rest.tables.partition_changes import PARTITION_CHANGE
 from flurm.rest.tables.reservations import RESERVATION_UPDATE
 from protocol.constants import INFINITE, MEM_PER_CPU, NICE_OFFSET, NO_VAL, TaskDistribution
 from tests.application.controllers import until
-from tests.rest.served import OWNER, SLURM, SLURMDB, USER, submission
+from tests.rest.served import OTHER, OWNER, SLURM, SLURMDB, USER, submission
+
+_DELETABLE = ("ACCOUNT", "ASSOCIATION", "QOS_RECORD", "USER_RECORD", "WCKEY")
 
 
 def scene() -> Scene:
@@ -207,3 +209,74 @@ def test_a_key_without_effect_gets_a_warning(served):
     assert warned(f"{SLURM}/reservation", later) == {"purge_completed/time"}
     assert not warned(f"{SLURM}/reservation", later | {"flags": ["PURGE_COMP"]})
     served.door().ask("DELETE", f"{SLURM}/reservation/idle")
+
+
+@pytest.mark.parametrize(
+    ("given", "told"),
+    [
+        ({"tres_per_task": "gres/gpu:1"}, "SLURM_TRES_PER_TASK=gres/gpu:1"),
+        ({"tres_per_task": "cpu=2,gpu:a100:1"}, "SLURM_TRES_PER_TASK=gres/gpu:a100:1"),
+        ({"tres_per_task": "gres/gpu=1"}, "SLURM_GPUS_PER_TASK=1"),
+        ({"distribution_plane_size": 2}, "SLURM_DISTRIBUTION=plane"),
+        ({"distribution_plane_size": 2, "distribution": "cyclic"}, "SLURM_DISTRIBUTION=cyclic"),
+    ],
+    ids=str,
+)
+def test_steps_are_told_how_the_tasks_of_their_job_are_laid_out(given, told):
+    assert told in completed(DESCRIPTION.read(given | {"environment": ["A=1"]}, scene())).environment
+
+
+@pytest.mark.parametrize(
+    ("given", "tasks"),
+    [
+        ({}, 2),
+        ({"nodes": "3"}, 6),
+        ({"tasks": 4}, 4),
+        ({"tasks_per_node": 4}, NO_VAL),
+        ({"tres_per_job": "gpu:2"}, NO_VAL),
+    ],
+    ids=str,
+)
+def test_tasks_per_gpu_alone_ask_for_a_gpu_on_each_node(given, tasks):
+    assert completed(DESCRIPTION.read(given | {"ntasks_per_tres": 2}, scene())).num_tasks == tasks
+
+
+@pytest.mark.parametrize(
+    ("shape", "given"),
+    [
+        (BATCH_JOB, {"end_time": 2000000000}),
+        (DESCRIPTION, {"end_time": 2000000000}),
+        (BATCH_JOB, {"hetjob_group": 1}),
+        (NODE_UPDATE, {"reason_uid": OTHER}),
+        *((getattr(registry, name), {"flags": ["DELETED"]}) for name in _DELETABLE),
+    ],
+    ids=lambda each: getattr(each, "name", None),
+)
+def test_what_is_passed_over_is_told(shape, given):
+    told = scene()
+    record = shape.read(given, told)
+    assert [each.source for each in told.warnings] == [*given]
+    assert "flags" not in given or not record.flags
+
+
+def test_a_qos_is_found_and_removed_by_its_number(served):
+    ask = served.door().ask
+    assert ask("POST", f"{SLURMDB}/qos", {"qos": [{"name": "counted"}]}).status == 200
+    (qos,) = ask("GET", f"{SLURMDB}/qos/counted").json["qos"]
+    assert ask("GET", f"{SLURMDB}/qos/{qos['id']}").json["qos"] == [qos]
+    assert ask("DELETE", f"{SLURMDB}/qos/{qos['id']}").json["removed_qos"] == ["counted"]
+
+
+def test_who_asks_for_one_association_is_told_that_there_are_several(served):
+    ask = served.door().ask
+    assert "name one" in ask("GET", f"{SLURMDB}/association?account=root").text
+    assert not ask("GET", f"{SLURMDB}/association?account=root&user=").json["warnings"]
+
+
+def test_a_user_who_is_listed_without_an_account_that_he_coordinates_is_told_that_he_still_does(served):
+    ask = served.door().ask
+    assert ask("POST", f"{SLURMDB}/accounts", {"accounts": [{"name": "kept"}, {"name": "dropped"}]}).status == 200
+    for accounts, count in ((["kept", "dropped"], 0), (["kept"], 1)):
+        user = {"name": "lp", "coordinators": [{"name": each} for each in accounts]}
+        warnings = ask("POST", f"{SLURMDB}/users", {"users": [user]}).json["warnings"]
+        assert ["stays a coordinator of dropped" in each["description"] for each in warnings] == [True] * count

@@ -107,11 +107,20 @@ def _put_user(call: Call, user: wire.DbUser) -> None:
         _put_wckey(call, replace(key, user=key.user or name))
     for account in user.coord_accts or ():
         _add_coordinator(call, account.name, wire.DbCoord(name, account.direct))
+    if user.coord_accts is not None:
+        _tell_other_accounts(call, name, {(each.name or "").lower() for each in user.coord_accts})
     changed = replace(user, name=user.old_name and user.name, old_name=None, assoc_list=None, wckey_list=None)
     if user.default_acct and not call.listed(ASSOCIATIONS.question, wire.DbAssocCond(user_list=[name])):
         call.scene.warn(f"{name} has no association yet: the account of the first will be the default", "default")
         changed.default_acct = None
     _change(call, Dbd.DBD_MODIFY_USERS, wire.DbdModifyUsers(USERS.named(name), changed))
+
+
+def _tell_other_accounts(call: Call, name: str | None, named: set[str]) -> None:
+    """Those that a user coordinates beside the named ones."""
+    there = (each for found in call.listed(USERS.question, USERS.named(name)) for each in found.coord_accts or ())
+    for account in (each.name for each in there if each.direct and each.name not in named):
+        call.scene.warn(f"{name} stays a coordinator of {account}: change the account's coordinators", "coordinators")
 
 
 def _add_association(call: Call, place: wire.DbAssocMembers) -> None:
@@ -260,7 +269,7 @@ def _removed(call: Call, number: int, cond: Any) -> Result:
 
 def _removal(route: str, name: str, things: Things, number: int, key: str = "") -> Operation:
     def function(call: Call) -> Result:
-        return _removed(call, number, things.named(call.name))
+        return _removed(call, number, things.named(things.in_path(call)))
 
     answer = (Row(key, TEXTS, "removed"),) if key else ()
     return Operation(f"DELETE {route}", f"delete_{name}", f"Remove one of the {things.key}", function, answer)

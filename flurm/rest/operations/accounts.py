@@ -60,9 +60,15 @@ class Things(NamedTuple):
         setattr(attrgetter(*outer)(cond) if outer else cond, field, [name])
         return cond
 
+    def in_path(self, call: Call) -> str:
+        """The name of the one that a path means. A QOS may stand there by its number, unless another is called so."""
+        if self is QOS and call.name.isdecimal() and call.name not in call.scene.qos.values():
+            return {str(number): name for number, name in call.scene.qos.items()}.get(call.name, call.name)
+        return call.name
+
     def get(self, call: Call) -> Result:
         """Those that a call's path and query mean."""
-        return self.found(call, self.named(call.name, call.query) if call.name else call.query)
+        return self.found(call, self.named(self.in_path(call), call.query) if call.name else call.query)
 
     def found(self, call: Call, cond: Any) -> Result:
         """Those that a filter means."""
@@ -115,6 +121,12 @@ def _instance(call: Call) -> Result:
     return found
 
 
+def _association(call: Call) -> Result:
+    if (count := len((found := ASSOCIATIONS.get(call))["associations"])) > 1:
+        call.scene.warn(f"that means {count} associations: name one, or ask associations/")
+    return found
+
+
 def _configuration(call: Call) -> Result:
     if not isinstance(answer := call.ask_keeper(Dbd.DBD_GET_CONFIG, wire.DbdGetConfig("slurmdbd.conf")), wire.DbdConf):
         raise Failure("a slurmdbd before 26.05 does not tell it in this form", Errno.ESLURM_NOT_SUPPORTED)
@@ -144,6 +156,7 @@ EVERYTHING = (
     Row("instances", NO_LIST, whole_record, until=44),
 )
 _OF_CLOUDS = INSTANCES.rows, INSTANCES.query
+_OF_PLACES = ASSOCIATIONS.rows, ASSOCIATIONS.query
 _PINGS = (Row("pings", Many(Shape("slurmdbd_ping", *PING_ROWS))),)
 
 OPERATIONS = (
@@ -154,7 +167,7 @@ OPERATIONS = (
     _listing("users/", "users", "Users", USERS),
     _listing("user/{name}", "user", "A user", USERS),
     _listing("associations/", "associations", "Associations with their limits", ASSOCIATIONS),
-    _listing("association/", "association", "The same as associations", ASSOCIATIONS),
+    Operation("GET association/", "get_association", "One of them", _association, *_OF_PLACES),
     _listing("qos/", "qos", "QOS with their limits", QOS),
     _listing("qos/{qos}", "single_qos", "A QOS", QOS),
     _listing("clusters/", "clusters", "Clusters", CLUSTERS),

@@ -178,7 +178,7 @@ _MINUTES = LIMIT32._replace(read=lambda given, scene: LIMIT32.read(_rounded_up(g
 _WARNING = SIGNAL._replace(read=lambda given, scene: 0 if given == "" else SIGNAL.read(given, scene))
 _NICE = U32._replace(read=lambda given, _: NICE_OFFSET + whole(given, -_MOST_NICE, _MOST_NICE))
 
-DESCRIPTION = Shape(
+_ALL = Shape(
     "job_desc_msg",
     Row("account", TEXT),
     Row("account_gather_frequency", TEXT, "acctg_freq"),
@@ -215,7 +215,7 @@ DESCRIPTION = Shape(
     Row("extra", TEXT),
     Row("constraints", TEXT, "features"),
     Row("group_id", GROUP),
-    Row("hetjob_group", U32, whole_record),
+    unheeded(Row("hetjob_group", U32), "the parts of a job are numbered in the order of their list"),
     Row("immediate", BOOL),
     unheeded(Row("job_id", U32), "FLURM numbers new jobs, and a path names the one to change"),
     Row("kill_on_node_fail", BOOL),
@@ -308,15 +308,17 @@ DESCRIPTION = Shape(
 )
 
 
-def _but_for(keys: str, why: str, **puts: Put) -> Shape:
+def _but_for(shape: Shape, keys: str, why: str, **puts: Put) -> Shape:
     """To generated clients it is the same type."""
-    rows = [row._replace(put=puts.get(row.key, row.put)) for row in DESCRIPTION.rows]
+    rows = [row._replace(put=puts.get(row.key, row.put)) for row in shape.rows]
     rows = [unheeded(row, why) if row.key.partition(".")[0] in keys.split() else row for row in rows]
-    return Shape(DESCRIPTION.name, *rows, make=JobDescription)
+    return Shape(shape.name, *rows, make=JobDescription)
 
 
-BATCH_JOB = _but_for("immediate x11", "it is for job/allocate")
+DESCRIPTION = _but_for(_ALL, "end_time", "a new job has time_limit and deadline")
+BATCH_JOB = _but_for(DESCRIPTION, "immediate x11", "it is for job/allocate")
 CHANGE = _but_for(
+    _ALL,
     "argv environment group_id immediate oom_kill_step rlimits script spank_environment x11",
     "it cannot be changed once a job is submitted",
     hold=_put_hold_or_release,
@@ -328,12 +330,16 @@ def completed(job: JobDescription) -> JobDescription:
     job.partition = job.partition or None
     left_open = {"ACCT": job.account, "PART": job.partition, "QOS": job.qos, "WCKEY": job.wckey}
     job.bitflags |= sum(c.JobFlag[f"USE_DEFAULT_{name}"] for name, value in left_open.items() if not value)
+    _lay_out(job)
+    gpus = re.search(r"(?:^|,)gres[/:]gpu[=:]([^,]+)", job.tres_per_task or "")
     told = {
         "SLURM_JOB_NAME": (job.name, None),
         "SLURM_NTASKS": (job.num_tasks, NO_VAL),
         "SLURM_NPROCS": (job.num_tasks, NO_VAL),
         "SLURM_CPUS_PER_TASK": (job.cpus_per_task, c.NO_VAL16),
         "SLURM_NTASKS_PER_NODE": (job.ntasks_per_node, c.NO_VAL16),
+        "SLURM_TRES_PER_TASK": (_devices_in(job.tres_per_task), ""),
+        "SLURM_GPUS_PER_TASK": (gpus and gpus[1], None),  # srun 22.05 knows only this
         "SLURM_DIST_PLANESIZE": (job.plane_size, c.NO_VAL16),
         "SLURM_ACCTG_FREQ": (job.acctg_freq or None, None),
     }
@@ -341,6 +347,20 @@ def completed(job: JobDescription) -> JobDescription:
         if value != unset:
             _tell(job, name, value)
     return job
+
+
+def _lay_out(job: JobDescription) -> None:
+    """The size of a plane means that distribution; tasks per GPU, with no count of either, mean a GPU on each node."""
+    if 0 < job.plane_size < c.NO_VAL16 and job.task_dist == JobDescription().task_dist:
+        _put_distribution(job, "plane")
+    devices = map(_devices_in, (job.tres_per_job, job.tres_per_node, job.tres_per_socket, job.tres_per_task))
+    is_counted = job.num_tasks != NO_VAL or job.ntasks_per_node != c.NO_VAL16 or "gres/gpu" in ",".join(devices)
+    if 0 < job.ntasks_per_tres < c.NO_VAL16 and not is_counted:
+        job.num_tasks = min(job.ntasks_per_tres * (1 if job.min_nodes == NO_VAL else job.min_nodes), NO_VAL - 1)
+
+
+def _devices_in(resources: str | None) -> str:
+    return ",".join(each for each in (resources or "").split(",") if each.startswith("gres"))
 
 
 def signal_request() -> KillJobs:

@@ -21,7 +21,7 @@ from flurm.rest.kinds import (
     U64,
     USER,
 )
-from flurm.rest.shapes import Row, Shape, whole_record
+from flurm.rest.shapes import Row, Shape, unheeded, whole_record
 from flurm.rest.tables import words
 from flurm.rest.tables.common import MEMORY_PER_CPU, MEMORY_PER_NODE
 from protocol import hostlist
@@ -145,7 +145,7 @@ NODE_UPDATE = Shape(
     Row("name", HOSTS, "node_names"),
     Row("state", words.NODE_STATE, "node_state"),
     Row("reason", TEXT),
-    Row("reason_uid", USER),
+    unheeded(Row("reason_uid", USER), "a reason is his who gives it"),
     Row("resume_after", LIMIT32),
     Row("topology_str", TEXT, since=43),
     Row("weight", LIMIT32),

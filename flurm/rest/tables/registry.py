@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from flurm.core.records.bits import bits_of
-from flurm.rest.kinds import BOOL, LIMIT32, RATIO, SECONDS, TEXT, TEXTS, U16, U32, U64, Kind
-from flurm.rest.shapes import Many, Row, Shape, unheeded, whole_record
+from flurm.rest.kinds import BOOL, LIMIT32, RATIO, SECONDS, TEXT, TEXTS, U16, U32, U64, Kind, Schemas, texts_of
+from flurm.rest.scene import Scene
+from flurm.rest.shapes import Many, Row, Shape, Words, unheeded, whole_record
 from flurm.rest.tables import words
 from flurm.rest.tables.common import AMOUNT, AMOUNTS, QOS, QOS_LIST
 from protocol import messages as wire
@@ -20,6 +21,25 @@ _NAME = TEXT._replace(read=lambda given, scene: TEXT.read(given, scene) or None)
 _NAMES = TEXTS._replace(read=lambda given, scene: ",".join(TEXTS.read(given, scene)).split(",") if given != [] else [])
 """A list, or a text with commas. An empty name stays: without any, a list of clusters means all."""
 _OF_ASSOCIATIONS = "a default QOS is set in associations"
+
+
+class _Flags(NamedTuple):
+    """Of a record that is listed with DELETED once it is removed."""
+
+    kind: Words
+
+    def write(self, value: int, scene: Scene) -> list[str]:
+        return self.kind.write(value, scene)
+
+    def read(self, given: Any, scene: Scene) -> int:
+        said = texts_of(given)
+        if len(others := [each for each in said if each.upper() != "DELETED"]) < len(said):
+            scene.warn("the flag DELETED has no effect: a POST adds or changes, a DELETE removes", "flags")
+        return self.kind.read(others, scene)
+
+    def schema(self, version: int, named: Schemas) -> dict[str, Any]:
+        return self.kind.schema(version, named)
+
 
 PLACE = Shape(
     "assoc_short",
@@ -47,7 +67,7 @@ WCKEY = Shape(
     Row("id", U32),
     Row("name", TEXT),
     Row("user", _NAME),
-    Row("flags", words.DELETED),
+    Row("flags", _Flags(words.DELETED)),
     make=wire.DbWckey,
 )
 ACCOUNT = Shape(
@@ -57,7 +77,7 @@ ACCOUNT = Shape(
     Row("description", TEXT),
     Row("name", TEXT),
     Row("organization", TEXT),
-    Row("flags", words.ACCOUNT_FLAGS),
+    Row("flags", _Flags(words.ACCOUNT_FLAGS)),
     make=wire.DbAccount,
 )
 USER_RECORD = Shape(
@@ -68,7 +88,7 @@ USER_RECORD = Shape(
     unheeded(Row("default.qos", U32, "def_qos_id", since=44), _OF_ASSOCIATIONS),
     Row("default.account", _NAME, "default_acct"),
     Row("default.wckey", _NAME, "default_wckey"),
-    Row("flags", words.USER_FLAGS),
+    Row("flags", _Flags(words.USER_FLAGS)),
     Row("name", TEXT),
     Row("old_name", _NAME),
     Row("wckeys", Many(WCKEY), "wckey_list"),
@@ -106,7 +126,7 @@ ASSOCIATION = Shape(
     Row("accounting", Many(_USAGE), lambda place: place.accounting_list),
     Row("account", _NAME, "acct"),
     Row("cluster", _NAME),
-    Row("flags", words.ASSOCIATION_FLAGS),
+    Row("flags", _Flags(words.ASSOCIATION_FLAGS)),
     Row("id", PLACE, whole_record, until=40),
     Row("id", U32, since=41),
     Row("is_default", BOOL, "is_def"),
@@ -158,7 +178,7 @@ def _put_preempted(qos: wire.DbQos, ids: list[str | None]) -> None:
 QOS_RECORD = Shape(
     "qos",
     Row("description", TEXT),
-    Row("flags", words.QOS_FLAGS),
+    Row("flags", _Flags(words.QOS_FLAGS)),
     Row("id", U32),
     Row("limits.grace_time", U32, "grace_time"),
     Row("limits.max.active_jobs.accruing", LIMIT32, "grp_jobs_accrue"),
