@@ -10,6 +10,7 @@ from flurm.config import Config
 from flurm.config.accounting import daemon_addresses, keeper_of
 from flurm.net.persistent import Connection, connect
 from flurm.rest import versions
+from flurm.rest.kinds import Kind
 from flurm.rest.scene import Failure, Scene
 from flurm.rest.shapes import Row, Shape
 from protocol.auth import FrameSigner
@@ -77,7 +78,7 @@ class Operation(NamedTuple):
     function: Callable[[Call], Result | None]
     answer: tuple[Row, ...] = ()
     query: Shape = NO_QUERY
-    body: Shape | None = None
+    body: Kind | None = None
     since: int = versions.OLDEST
 
     @property

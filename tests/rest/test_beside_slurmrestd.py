@@ -80,7 +80,7 @@ WISHES = (
         "wait_for_switch": 9, "profile": ["TASK"], "rlimits": {"nofile": {"set": True, "number": 99}}, "network": "n",
         "tres_per_job": "gres/gpu:1", "cpus_per_tres": "gres/gpu:2", "tres_bind": "gres/gpu:closest",
     },
-    {"tres_per_task": "cpu=2", "tasks": 2, "distribution": "plane=2", "environment": {"B": "2"}},
+    {"tres_per_task": "cpu=2", "cpus_per_task": 2, "tasks": 2, "distribution": "plane=2", "environment": {"B": "2"}},
     {"ntasks_per_tres": 1, "tres_per_job": "gres/gpu:2", "memory_per_tres": "gres/gpu:50", "reservation": "later"},
 )  # fmt: skip
 OWN_TO_A_JOB = re.compile(r".*(_time|job_id|evaluation|het_job_id_set|_expanded)\b")

@@ -280,3 +280,35 @@ def test_a_user_who_is_listed_without_an_account_that_he_coordinates_is_told_tha
         user = {"name": "lp", "coordinators": [{"name": each} for each in accounts]}
         warnings = ask("POST", f"{SLURMDB}/users", {"users": [user]}).json["warnings"]
         assert ["stays a coordinator of dropped" in each["description"] for each in warnings] == [True] * count
+
+
+@pytest.mark.parametrize("what", [{}, {"flags": ["DAILY"]}, {"core_count": 2}])
+def test_reservations_that_are_sent_back_stay_as_they_are(served, what):
+    ask = served.door().ask
+    made = {
+        "name": "back",
+        "node_list": ["n1"],
+        "users": ["root"],
+        "start_time": int(time.time()) + 9**6,
+        "duration": 5,
+    }
+    assert ask("POST", f"{SLURM}/reservation", made | what).status == 200
+    try:
+        (was,) = (listed := ask("GET", f"{SLURM}/reservation/back").json)["reservations"]
+        answer = ask("POST", f"{SLURM}/reservations", listed)
+        assert (answer.status, answer.json["warnings"]) == (200, []), answer.text
+        assert ask("GET", f"{SLURM}/reservation/back").json["reservations"] == [was]
+        assert ask("POST", f"{SLURM}/reservation", was | {"users": OTHER}).status == 200
+        assert ask("GET", f"{SLURM}/reservation/back").json["reservations"] == [was | {"users": OTHER}]
+    finally:
+        ask("DELETE", f"{SLURM}/reservation/back")
+
+
+def test_cpus_among_the_resources_of_a_task_are_asked_for(served):
+    assert served.job(served.submit(hold=True, tres_per_task="cpu=2"))["cpus_per_task"]["number"] == 2
+
+
+@pytest.mark.parametrize("key", ["cpus_per_tres", "memory_per_tres"])
+def test_amounts_per_gpu_without_a_gpu_get_a_warning(served, key):
+    answer = served.door().ask("POST", f"{SLURM}/job/submit", submission(hold=True, **{key: "gres/gpu:2"}))
+    assert [each["source"] for each in answer.json["warnings"]] == [key]

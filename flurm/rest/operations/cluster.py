@@ -18,7 +18,7 @@ from flurm.rest.calls import LEFT_OUT, Call, Operation, Result, with_defaults
 from flurm.rest.kinds import BOOL, MOMENT, SECONDS, TEXT, TEXTS, U64, texts_of
 from flurm.rest.operations.jobs import SINCE
 from flurm.rest.scene import Failure
-from flurm.rest.shapes import Many, Row, Shape
+from flurm.rest.shapes import Many, Row, Shape, Unread
 from flurm.rest.tables.configuration import ABOUT_CONTROLLER, CONTROLLER
 from flurm.rest.tables.nodes import NODE, NODE_UPDATE, PARTITION, members
 from flurm.rest.tables.partition_changes import PARTITION_CHANGE
@@ -179,10 +179,31 @@ def _reservations(call: Call) -> Result:
     return {"reservations": found, "last_update": answer.last_update}
 
 
-def _reserve(call: Call) -> Result:
-    """Those that exist are changed. They are made one after the other, up to the first that is refused."""
-    wishes = [call.body] if isinstance(call.body, wire.ReservationUpdate) else call.body.reservations
+def _reserve_one(call: Call) -> Result:
     there = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
+    return _reserve(call, [RESERVATION_UPDATE.read(_edited(call.body, there, call), call.scene)], there)
+
+
+def _reserve_many(call: Call) -> Result:
+    there = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
+    if isinstance(given := call.body.get("reservations"), list):
+        call.body["reservations"] = [_edited(each, there, call) for each in given]
+    return _reserve(call, _RESERVED.read(call.body, call.scene).reservations, there)
+
+
+def _edited(given: Any, there: list[Any], call: Call) -> Any:
+    """Of a reservation as a GET has it, with `tres` as a text, only what differs counts; its times go together."""
+    is_listed = isinstance(given, dict) and isinstance(given.get("tres"), str)
+    if not is_listed or not (same := [each for each in there if each.name == given.get("name")]):
+        return given
+    was = RESERVATION.write(same[0], call.scene)
+    keys = {"name", *(key for key in given if given[key] != was.get(key))}
+    keys |= _TIMES if keys & _TIMES else set()
+    return {key: value for key, value in given.items() if key in keys}
+
+
+def _reserve(call: Call, wishes: list[wire.ReservationUpdate], there: list[Any]) -> Result:
+    """Those that exist are changed. They are made one after the other, up to the first that is refused."""
     for wish in wishes:
         same = [each for each in there if each.name == wish.name]
         is_purged = any(each.flags != NO_VAL64 and each.flags & ReservationFlag.PURGE_COMP for each in (wish, *same))
@@ -226,6 +247,8 @@ _NODES = Row("nodes", Many(NODE)), _WHEN
 _PARTITIONS = Row("partitions", Many(PARTITION)), _WHEN
 _RESERVATIONS = Row("reservations", Many(RESERVATION)), _WHEN
 _WISHES = Row("reservations", Many(RESERVATION_UPDATE))
+_RESERVED = sent_back("reservation_mod_req", [_WISHES], _WHEN)
+_TIMES = {"start_time", "end_time"}
 _TIME = Shape("changed_at", Row("update_time", SECONDS), make=with_defaults(update_time=0))
 _NAMES = TEXTS._replace(read=texts_of)
 _WHOSE = Shape(
@@ -258,10 +281,10 @@ OPERATIONS = (
         _RESERVATIONS, _TIME),
     Operation("GET reservation/{reservation_name}", "get_reservation", "A reservation", _reservations,
         _RESERVATIONS, _TIME),
-    Operation("POST reservation", "post_reservation", "Make or change a reservation", _reserve,
-        (_WISHES,), body=RESERVATION_UPDATE, since=43),
-    Operation("POST reservations/", "post_reservations", "Make or change reservations", _reserve,
-        (_WISHES,), body=Shape("reservation_mod_req", _WISHES, make=with_defaults(reservations=[])), since=43),
+    Operation("POST reservation", "post_reservation", "Make or change a reservation", _reserve_one,
+        (_WISHES,), body=Unread(RESERVATION_UPDATE), since=43),
+    Operation("POST reservations/", "post_reservations", "Make or change reservations", _reserve_many,
+        (_WISHES,), body=Unread(_RESERVED), since=43),
     Operation("DELETE reservation/{reservation_name}", "delete_reservation", "Remove a reservation",
         _delete_reservation, since=42),
     Operation("GET licenses/", "get_licenses", "Licenses and their use", _licenses,

@@ -22,7 +22,17 @@ from flurm.rest.tables.descriptions import BATCH_JOB, CHANGE, DESCRIPTION, SIGNA
 from flurm.rest.tables.holdings import LAYOUT
 from flurm.rest.tables.jobs import JOB, id_of
 from protocol import messages as wire
-from protocol.constants import BATCH_STEP, JOB_STATE_END, NO_VAL, NOBODY, JobFlag, KillFlag, MessageType, ShowFlag
+from protocol.constants import (
+    BATCH_STEP,
+    JOB_STATE_END,
+    NO_VAL,
+    NO_VAL16,
+    NOBODY,
+    JobFlag,
+    KillFlag,
+    MessageType,
+    ShowFlag,
+)
 from protocol.errno import Errno, errno_text
 
 __all__ = ["JOBS", "OPERATIONS", "SINCE"]
@@ -104,6 +114,11 @@ def _parts(call: Call, key: str) -> list[wire.JobDescription]:
     for each in parts or [job]:
         if each.clusters and not {call.config.cluster_name, "all"} & {*each.clusters.split(",")}:
             call.scene.warn(f"outside a federation the job runs on {call.config.cluster_name} all the same", "clusters")
+        asked = each.tres_per_job, each.tres_per_node, each.tres_per_socket, each.tres_per_task
+        if not any("gres" in (text or "") for text in asked) and each.ntasks_per_tres in (0, NO_VAL16):
+            for key, text in (("cpus_per_tres", each.cpus_per_tres), ("memory_per_tres", each.mem_per_tres)):
+                if text:
+                    call.scene.warn(f"{key!r} has no effect: the job asks for no GPU", key)
     return [completed(each) for each in parts or [job]]
 
 

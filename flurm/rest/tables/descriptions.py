@@ -350,7 +350,11 @@ def completed(job: JobDescription) -> JobDescription:
 
 
 def _lay_out(job: JobDescription) -> None:
-    """The size of a plane means that distribution; tasks per GPU, with no count of either, mean a GPU on each node."""
+    """Add what sbatch would: CPUs among a task's resources are CPUs per task, the size of a plane means that
+    distribution, and tasks per GPU with no count of either mean a GPU on each node."""
+    cpus = re.search(r"(?:^|,)cpu[=:]([1-9][0-9]{0,3})(?:,|$)", job.tres_per_task or "")
+    if cpus and job.cpus_per_task == c.NO_VAL16:
+        job.cpus_per_task = int(cpus[1])
     if 0 < job.plane_size < c.NO_VAL16 and job.task_dist == JobDescription().task_dist:
         _put_distribution(job, "plane")
     devices = map(_devices_in, (job.tres_per_job, job.tres_per_node, job.tres_per_socket, job.tres_per_task))
