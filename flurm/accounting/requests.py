@@ -94,7 +94,7 @@ def _associations(cond: wire.DbAssocCond, desk: Desk) -> wire.DbdAssocs:
 
 
 def _users(cond: wire.DbUserCond, desk: Desk) -> wire.DbdUsers:
-    found = users.get(cond, desk.draft)
+    found = users.get(cond, desk.draft, desk.cluster)
     if choosing.wants_usage(cond.assoc_cond):
         theirs = [place for each in found.items or () for place in each.assoc_list or ()]
         _history(partial(usage.of_associations, theirs))(cond.assoc_cond, desk)

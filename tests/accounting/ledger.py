@@ -49,9 +49,9 @@ class Ledger(World, Keeper):
     def commit(self, based_on, rows, told):
         return self.do(c.ChangeRegistry(based_on, rows, reports.encode(told), now_s=self.now_s)) == Done()
 
-    def client(self, uid=0, whole=False, version=NEWEST):
+    def client(self, uid=0, whole=False, version=NEWEST, cluster=""):
         """What asks in his name; `commit` is asked for with no words. Of a list he gets the items, unless `whole`."""
-        desk = Desk(self, uid, version)
+        desk = Desk(self, uid, version, cluster)
 
         def ask(number=Dbd.DBD_FINI, record=None):
             with pytest.MonkeyPatch.context() as host:

@@ -19,7 +19,9 @@ from protocol.versions import NEWEST
 @pytest.fixture
 def sacctmgr(ledger, monkeypatch, capsys):
     def connected(*_):
-        return nullcontext(Accounts(SimpleNamespace(ask=ledger.client(whole=True), version=NEWEST), "cluster"))
+        return nullcontext(
+            Accounts(SimpleNamespace(ask=ledger.client(whole=True, cluster="cluster"), version=NEWEST), "cluster")
+        )
 
     def typed(line):
         command.run(["-inPQ", *shlex.split(line)], lambda: None)
@@ -35,10 +37,25 @@ def sacctmgr(ledger, monkeypatch, capsys):
 def test_a_user_who_is_in_his_default_account_twice_has_one_line(ledger, sacctmgr):
     def places(**how):
         cond = w.DbUserCond(assoc_cond=w.DbAssocCond(user_list=["ann"], only_defs=1), **how)
-        return [each.partition for each in ledger.client()(Dbd.DBD_GET_USERS, cond)[0].assoc_list]
+        return [each.partition for each in ledger.client()(Dbd.DBD_GET_USERS, cond)[0].assoc_list or ()]
 
-    assert places() == [None]
+    assert places() == []
     assert places(with_assocs=1) == [None, "long"]
+
+
+def test_a_user_of_several_clusters_has_one_line_with_his_default_where_he_is_asked_for(ledger, sacctmgr):
+    def defaults(of, clusters=None, accounts=None):
+        cond = w.DbUserCond(0, w.DbAssocCond(cluster_list=clusters, user_list=["ann", "ben"], only_defs=1), accounts)
+        found = ledger.client(cluster=of)(Dbd.DBD_GET_USERS, cond) or ()
+        assert not any(each.assoc_list for each in found)  # sacctmgr would print a line for each
+        return {each.name: each.default_acct for each in found}
+
+    for line in ("add cluster away", "add account far cluster=away", "add user ann account=far cluster=away"):
+        sacctmgr(line)
+    assert defaults("cluster") == {"ann": "lab", "ben": "shop"}
+    assert defaults("away") == defaults("cluster", ["away"]) == {"ann": "far", "ben": None}
+    assert (defaults("cluster", accounts=["far"]), defaults("away", accounts=["far"])) == ({}, {"ann": "far"})
+    assert (sacctmgr("list user ann"), sacctmgr("list user ann cluster=away")) == (["ann|lab|None"], ["ann|far|None"])
 
 
 def test_quotes_that_no_shell_has_taken_off_are_no_part_of_a_value(sacctmgr):

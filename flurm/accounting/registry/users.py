@@ -7,7 +7,7 @@ from itertools import product
 from msgspec.structs import replace
 
 from flurm.accounting.registry import associations, choosing, wckeys
-from flurm.accounting.registry.draft import Draft, among, denied, lines, listed, name_of, unchanged, words
+from flurm.accounting.registry.draft import Draft, Words, among, denied, lines, listed, name_of, unchanged, words
 from flurm.accounting.registry.shown import Shown
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.registry import LEVELS, ROOT, Association, User, WcKey
@@ -20,26 +20,35 @@ from protocol.errno import Errno
 __all__ = ["add", "add_everywhere", "get", "modify", "remove"]
 
 
-def _chosen(cond: wire.DbUserCond, draft: Draft) -> list[User]:
+def _chosen(cond: wire.DbUserCond, draft: Draft, clusters: Words = None) -> list[User]:
+    """Defaults count on these clusters, or on all."""
+
+    def has(defaults: dict[str, str], wanted: Words) -> bool:
+        return not wanted or any(among(each, wanted) for where, each in defaults.items() if among(where, clusters))
+
     return [
         row
         for row in listed(draft.registry.users, cond.with_deleted, cond.assoc_cond.user_list)
         if cond.admin_level in (0, row.admin_level)
-        and any(among(each, cond.def_acct_list) for each in row.default_accounts.values() or [None])
-        and any(among(each, cond.def_wckey_list) for each in row.default_wckeys.values() or [None])
+        and has(row.default_accounts, cond.def_acct_list)
+        and has(row.default_wckeys, cond.def_wckey_list)
     ]
 
 
-def get(cond: wire.DbUserCond, draft: Draft) -> wire.DbdUsers:
-    """DBD_GET_USERS: under PrivateData=users himself alone."""
+def get(cond: wire.DbUserCond, draft: Draft, here: str = "") -> wire.DbdUsers:
+    """DBD_GET_USERS: under PrivateData=users himself alone. Who asks for defaults alone and names no cluster means
+    his own, `here`; with associations its defaults go before those of others."""
     shown, of = Shown(draft.registry), cond.assoc_cond
-    rows = [row for row in _chosen(cond, draft) if not draft.hides("users") or draft.is_he(row.name)]
-    found = {row.name: shown.user(row) for row in rows}
     only_defaults = AssocCondFlag.ONLY_DEFS in choosing.wishes(of)
+    if only_defaults and here and not (cond.with_assocs or of.cluster_list):
+        of = replace(of, cluster_list=[here])
+    rows = [row for row in _chosen(cond, draft, of.cluster_list) if not draft.hides("users") or draft.is_he(row.name)]
+    first = here if cond.with_assocs and among(here, of.cluster_list) else ""
+    found = {row.name: shown.user(row, first) for row in rows}
     if cond.with_assocs or only_defaults:
         for place in choosing.seen(replace(of, with_deleted=of.with_deleted or cond.with_deleted), draft):
-            if (user := found.get(place.user or "")) and (cond.with_assocs or not _has_default(user, place.cluster)):
-                user.assoc_list = [*(user.assoc_list or ()), place]
+            if user := found.get(place.user or ""):
+                user.assoc_list = [*(user.assoc_list or ()), place] if cond.with_assocs else None
                 user.default_acct = user.default_acct or (place.acct if place.is_def else None)
     if cond.with_wckeys or only_defaults:
         keys = wckeys.chosen(wire.DbWckeyCond(of.cluster_list, only_defs=only_defaults), draft)
@@ -48,11 +57,6 @@ def get(cond: wire.DbUserCond, draft: Draft) -> wire.DbdUsers:
                 user.wckey_list = [*(user.wckey_list or ()), key]
                 user.default_wckey = user.default_wckey or (key.name if key.is_def else None)
     return wire.DbdUsers(list(found.values()))
-
-
-def _has_default(user: wire.DbUser, cluster: str | None) -> bool:
-    """sacctmgr prints a line for each association, and he may be in his default account once for each partition."""
-    return any(each.cluster == cluster for each in user.assoc_list or ())
 
 
 def _level(row: User, record: wire.DbUser, draft: Draft) -> int:
