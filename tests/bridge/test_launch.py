@@ -159,6 +159,23 @@ def test_a_job_of_so_many_tasks_per_node_is_told_their_number_once(submitted):
     assert told == ["SLURM_NTASKS=4", "SLURM_NPROCS=4"]
 
 
+@pytest.mark.parametrize(("asked", "told"), [
+    ({}, []),
+    ({"cpu_freq_min": 0x80000001, "cpu_freq_max": 0x80000003, "cpu_freq_governor": 0x84000000},
+     ["SLURM_CPU_FREQ_REQ=Low-High:OnDemand"]),
+    ({"cpu_freq_max": 2400000}, ["SLURM_CPU_FREQ_REQ=2400000"]),
+    ({"cpu_freq_governor": 0x82000000}, ["SLURM_CPU_FREQ_REQ=Performance"]),
+    ({"profile": 6}, ["SLURM_PROFILE=Energy,Task"]),
+    ({"profile": 1}, ["SLURM_PROFILE=None"]),
+    ({"acctg_freq": "task=7"}, ["SLURM_ACCTG_FREQ=task=7"]),
+])  # fmt: skip
+def test_the_steps_of_a_script_inherit_what_newer_sbatch_does_not_write_down(asked, told):
+    theirs, blobs = sent("22.05", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH"), Blobs()
+    job = job_of("22.05", "sbatch-plain", theirs.cred.credential, blobs)
+    ours, plain = (launched(each, blobs, 0x2600) for each in (job.with_(spec=job.spec.with_(**asked)), job))
+    assert sorted({*ours.environment} - {*plain.environment}) == told
+
+
 @pytest.mark.parametrize(("open_mode", "told"), [(0, []), (1, ["SLURM_OPEN_MODE=a"]), (2, ["SLURM_OPEN_MODE=t"])])
 def test_a_script_is_told_how_its_output_is_opened_where_its_client_did_not(open_mode, told):
     theirs, blobs = sent("22.05", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH"), Blobs()

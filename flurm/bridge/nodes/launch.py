@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from flurm.bridge import releases
-from flurm.bridge.nodes import mixed
+from flurm.bridge.nodes import for_srun, mixed
 from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count, tasks_on_nodes
 from flurm.bridge.nodes.for_all_nodes import for_all
 from flurm.bridge.nodes.identities import user_of, with_identity_told
@@ -191,6 +191,7 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     items = _with(items, "SLURM_JOB_NAME", as_given(job.script.name))
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in given:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
+    items += [f"{name}={as_given(text)}" for name, text in for_srun.variables(job.spec).items() if name not in given]
     if job.spec.num_tasks and "SLURM_NTASKS" not in given:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
