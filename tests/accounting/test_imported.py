@@ -1,6 +1,12 @@
 """What the history hears of otherwise than when it was made: scripts, environments, reservations."""
 
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
 from flurm.accounting.chronicle import reports_of
+from flurm.accounting.importing.registry import registry_of
 from flurm.accounting.reports import Own
 from flurm.bridge.importing.reservations import FIRST_ID
 from flurm.core import commands as c
@@ -8,7 +14,8 @@ from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
 from flurm.core.watching import watched
 from protocol.constants import DbdMessageType as Dbd
-from protocol.messages import DbReservation, ReservationInfo
+from protocol.dbd_constants import AssocFlag
+from protocol.messages import DbdJobStart, DbReservation, ReservationInfo
 from tests.bridge.importing import ENVIRONMENT, NOW_S, SCRIPT, configured, taken, waiting
 
 BOTH = [SCRIPT, b"\n".join([*ENVIRONMENT, b""])]
@@ -52,3 +59,31 @@ def test_a_reservation_goes_on_in_its_last_row_of_the_history():
 def test_records_that_slurmctld_has_not_delivered_are_told_as_lost():
     (note,) = taken(unreported=16).left
     assert "16 records that slurmdbd has not got" in note.text
+
+
+def test_a_command_line_that_the_import_was_not_told_stays_in_the_history(ledger):
+    for serial, line in enumerate(("sbatch job.sh", None), 1):
+        told = DbdJobStart(job_id=9, submit_time=5, eligible_time=5, submit_line=line)
+        ledger.books.outbox.keep("cluster", serial, [(Dbd.DBD_JOB_START, told)])
+    assert [each.submit_line for each in ledger.sacct()] == ["sbatch job.sh"]
+
+
+@pytest.mark.parametrize("flagged", [{"acct"}, {"c_assoc"}, {"acct", "c_assoc"}])
+def test_an_account_whose_users_coordinate_it_no_more_is_named(flagged):
+    site = dict.fromkeys(("control_host", "federation", "features"), "")
+    site |= dict.fromkeys(("control_port", "rpc_version", "classification", "fed_id", "fed_state"), 0)
+    place = dict.fromkeys(("user", "partition", "parent_acct", "qos", "delta_qos"), "")
+    tables = {
+        "cluster": site | {"name": "c"},
+        "acct": {"name": "lab", "description": "", "organization": ""},
+        "c_assoc": place | {"acct": "lab", "id_assoc": 2, "is_def": 0},
+    }
+
+    def rows(name):
+        return (
+            [tables[name] | {"deleted": 0, "flags": AssocFlag.USER_COORD * (name in flagged)}] if name in tables else []
+        )
+
+    source = SimpleNamespace(rows=rows, has=tables.__contains__, left=Counter())
+    registry_of(source, lambda name: None)
+    assert +source.left == {"flag UsersAreCoords of account lab": 1}

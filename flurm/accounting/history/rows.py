@@ -27,8 +27,10 @@ _OF_STEPS = """
     container cwd nodes req_cpufreq_gov req_cpufreq_max req_cpufreq_min std_err std_in std_out submit_line task_dist
     tres_alloc_str
 """.split()  # noqa: SIM905
-_SAID_ONCE = "start nodes alloc_nodes alloc_cpus tres_alloc_str env_hash script_hash state_reason_prev".split()  # noqa: SIM905
-"""A controller may leave these out when it tells of a job again."""
+_SAID_ONCE = """
+    start nodes alloc_nodes alloc_cpus tres_alloc_str env_hash script_hash state_reason_prev submit_line
+""".split()  # noqa: SIM905
+"""A controller may leave these out when it tells of a job again, and one that has imported it may not know them."""
 _EXCLUSIVE = dict(enumerate(("NO", "NODE", "USER", "MCS", "TOPO")))
 _OVERSUBSCRIBE = dict(enumerate(("NO", "YES", "OK")))
 _START_RECEIVED = int(DbJobFlag.START_R)

@@ -9,7 +9,7 @@ from typing import Any
 from flurm.accounting.importing.source import Source
 from flurm.accounting.registry import limits
 from flurm.core.records import registry as r
-from protocol.dbd_constants import AccountFlag
+from protocol.dbd_constants import AccountFlag, AssocFlag
 from protocol.messages import DbAssocMembers, DbQos
 
 __all__ = ["registry_of"]
@@ -54,6 +54,12 @@ def _words(text: str | None) -> tuple[str, ...]:
     return tuple(filter(None, (text or "").split(",")))
 
 
+def _note_coordination(source: Source, account: str, row: dict[str, Any], flag: int) -> None:
+    """An account may have the flag itself, or on some of its clusters."""
+    if (row.get("flags") or 0) & flag and not row["deleted"]:
+        source.left[f"flag UsersAreCoords of account {account}"] = 1
+
+
 def _of_all_clusters(source: Source) -> Iterator[r.Row]:
     for each in source.rows("tres"):
         if not each["deleted"]:
@@ -61,7 +67,7 @@ def _of_all_clusters(source: Source) -> Iterator[r.Row]:
     for each in source.rows("federation"):
         yield r.Federation(each["name"].lower(), each["flags"] or 0, deleted=bool(each["deleted"]))
     for each in source.rows("acct"):
-        source.left["accounts' flag UsersAreCoords"] += bool((each.get("flags") or 0) & AccountFlag.USER_COORD)
+        _note_coordination(source, each["name"].lower(), each, AccountFlag.USER_COORD)
         yield r.Account(each["name"].lower(), each["description"], each["organization"], deleted=bool(each["deleted"]))
     for each in source.rows("qos"):
         preempts = tuple(map(int, _words(each["preempt"]))), each["preempt_mode"] or 0
@@ -82,6 +88,7 @@ def _of_cluster(
 ) -> Iterator[r.Association | r.WcKey]:
     for each in source.rows(f"{cluster}_assoc"):
         account, user, partition, parent = (each[name].lower() for name in ("acct", "user", "partition", "parent_acct"))
+        _note_coordination(source, account, each, AssocFlag.USER_COORD)
         if each["is_def"] == 1 and not each["deleted"]:
             accounts[user][cluster] = account
         yield r.Association(
