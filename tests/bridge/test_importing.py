@@ -244,7 +244,7 @@ def test_drained_nodes_stay_drained_and_fresh_reasons_are_told():
     assert (there.flags, there.reason, there.reason_uid, there.reason_s) == (NodeFlag.DRAIN, "bad disk", 7, 5)
     assert (there.features, there.active_features) == (("fast", "new"), ("fast",))
     assert "bad disk" in imported.taken[0]
-    assert ("node n2", "MAINT: does not go on") in imported.differs
+    assert not any(about == "node n2" for about, _ in imported.differs)  # MAINT comes with its reservation
 
 
 def test_a_node_that_joined_by_itself_stays_known():

@@ -3,6 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from flurm.bridge.importing.states import node_of
+from flurm.bridge.jobs.fields import form
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
@@ -150,3 +152,14 @@ def test_a_daemon_that_has_listed_the_systems_cores_goes_on_deciding_them():
 def test_a_run_keeps_the_unique_id_under_which_its_nodes_have_seen_its_prolog():
     job = taken([running(70000, step_id=StepId(4711, 70000))]).cluster.jobs[70000]
     assert (sluid_of(job, Version.V26_05), sluid_of(job, Version.V24_11)) == (4711, 0)
+
+
+def test_a_node_that_was_given_its_own_name_as_address_keeps_it():
+    node = site().nodes["n1"].with_(address="10.0.0.1", hostname="old")
+    after = node_of(replace(node_info(node, None), node_addr="n1", node_hostname="n1"), node, site())
+    assert (after.address, after.hostname) == ("n1", "n1")
+
+
+def test_a_container_is_shown_in_both_places_as_older_clients_keep_the_second():
+    shown = form(spec_of(waiting(70000, container="/c")))
+    assert (shown.container, shown.container__2) == ("/c", "/c")

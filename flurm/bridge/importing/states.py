@@ -45,7 +45,9 @@ _OF_POWER = (
     NodeFlag.POWERING_UP | NodeFlag.POWERING_DOWN | NodeFlag.POWER_UP | NodeFlag.POWER_DOWN | NodeFlag.POWER_DRAIN
 )
 """Carried where there is power saving to go on with them."""
-_PASSING = NodeStateFlag.COMPLETING | NodeStateFlag.PLANNED | NodeStateFlag.CLOUD | NodeStateFlag.RES
+_PASSING = (
+    NodeStateFlag.COMPLETING | NodeStateFlag.PLANNED | NodeStateFlag.CLOUD | NodeStateFlag.RES | NodeStateFlag.MAINT
+)
 """Flags that come from elsewhere: jobs, plans, the configuration, reservations."""
 _RELEASE = re.compile(r"(\d+)\.(\d+)")
 
@@ -108,8 +110,11 @@ def _place(info: NodeInfo, node: Node) -> dict[str, object]:
     """Where ResumeProgram, an administrator or its daemon has said that the node is. A CLOUD node of which slurm.conf
     does not say it is there only until it is powered down."""
     told = {"address": info.node_addr, "hostname": info.node_hostname}
-    place: dict[str, object] = {key: text for key, text in told.items() if text and text != node.name}
-    if place and node.flags & NodeFlag.CLOUD and node.address == node.name:
+    is_cloud = node.flags & NodeFlag.CLOUD
+    place: dict[str, object] = {
+        key: text for key, text in told.items() if text and (text != node.name or (getattr(node, key) and not is_cloud))
+    }
+    if place and is_cloud and node.address == node.name:
         place["has_told_address"] = True
     return place
 
@@ -178,7 +183,7 @@ def _releases() -> Iterator[tuple[int, tuple[int, int]]]:
 
 
 def uncarried_flags(info: NodeInfo, cluster: Cluster) -> list[str]:
-    """What goes on with the node that FLURM does not take over, such as maintenance."""
+    """What goes on with the node that FLURM does not take over."""
     left = info.node_state & ~_BASE & ~_carried(cluster) & ~int(_PASSING)
     return [str(flag.name) for flag in NodeStateFlag if left & flag]
 

@@ -247,6 +247,7 @@ def form(spec: JobSpec) -> JobInfo:
     info = copy(_form_of_nothing())
     info.boards_per_node = copy(info.boards_per_node)
     _show(info, spec, compress(_SHOWN, map(is_not, _SHOWN_VALUES(spec), _SHOWN_DEFAULTS)))
+    info.container__2 = info.container  # clients before 24.05 are told it twice, and keep the second
     return info
 
 
