@@ -67,10 +67,11 @@ def events(cond: wire.DbEventCond, draft: Draft, connection: sa.Connection) -> w
 
 
 def reservations(cond: wire.DbReservationCond, draft: Draft, connection: sa.Connection) -> wire.DbdReservations:
-    """DBD_GET_RESVS."""
+    """DBD_GET_RESVS: a time that has a start and no end ends now."""
+    end_s = cond.time_end or (draft.now_s + 1 if cond.time_start else 0)
     rows = [
         row
-        for row in connection.execute(_during(t.reservations, cond.time_start, cond.time_end))
+        for row in connection.execute(_during(t.reservations, cond.time_start, end_s))
         if row.start < row.end
         and among(row.cluster, cond.cluster_list)
         and among(row.id, cond.id_list)

@@ -194,7 +194,7 @@ def take_out(rows: list[Association], draft: Draft) -> wire.DbdLines | None:
 
 def problems(cond: wire.DbAssocCond, draft: Draft) -> wire.DbdAssocs:
     """DBD_GET_PROBS: accounts and users that no job can be charged to."""
-    rows, found = listed(draft.registry.associations), []
+    rows, found = [row for row in listed(draft.registry.associations) if among(row.cluster, cond.cluster_list)], []
     filled = Counter((row.cluster, row.account if row.user else row.parent) for row in rows)
     accounts, users = {row.account for row in rows}, {row.user for row in rows}
     for account in listed(draft.registry.accounts):

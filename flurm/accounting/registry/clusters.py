@@ -7,6 +7,7 @@ from flurm.accounting.registry import associations, federations, shown, wckeys
 from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of
 from flurm.core.records.registry import ROOT, Association, Site, next_tres, with_site
 from protocol import messages as wire
+from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 
 __all__ = ["add", "add_tres", "get", "get_tres", "modify", "remove"]
@@ -20,6 +21,7 @@ def _chosen(cond: wire.DbClusterCond, draft: Draft) -> list[Site]:
         and among(row.version, cond.rpc_version_list)
         and among(row.federation, cond.federation_list)
         and cond.classification in (0, row.classification)
+        and (cond.flags == NO_VAL or cond.flags & row.flags)
     ]
 
 

@@ -34,13 +34,13 @@ def _chosen(cond: wire.DbResCond, draft: Draft) -> list[tuple[SharedResource, li
                 if among(c, cond.cluster_list) and among(row.allowed[c], cond.allowed_list)
             ],
         )
-        for row in listed(draft.registry.resources, cond.with_deleted)
+        for row in sorted(listed(draft.registry.resources, cond.with_deleted), key=lambda row: row.id)
         if _is_named(row, cond)
         and among(row.id, cond.id_list)
         and among(row.manager, cond.manager_list)
         and among(row.description, cond.description_list)
     ]
-    return [(row, clusters) for row, clusters in found if clusters or not cond.cluster_list]
+    return [(row, clusters) for row, clusters in found if clusters or not (cond.cluster_list or cond.allowed_list)]
 
 
 def get(cond: wire.DbResCond, draft: Draft) -> wire.DbdResources:
