@@ -19,7 +19,7 @@ from flurm.cli import everyday
 from flurm.cli.common import columns
 from flurm.cli.main import config_option
 from flurm.client.accounting.asking import accounts, uid_of
-from flurm.client.sacct.fields import Line
+from flurm.client.sacct.fields import Line, tasks_of
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
 from protocol.constants import NO_VAL, DbdMessageType
@@ -58,7 +58,7 @@ def _figures(lines: list[Line]) -> dict[str, Any]:
     held_s, used_s = sum(each.job.elapsed * each.has(CPU) for each in lines), sum(each.cpu_us() for each in lines) / 1e6
     waits = [max(0, each.job.start - each.job.eligible) for each in lines if 0 < each.job.start < NO_VAL]
     return {
-        "jobs": len({each.job.jobid for each in lines}),
+        "jobs": len({(task.jobid, task.array_task_id) for each in lines for task in tasks_of(each.job)}),
         "completed": len({each.job.jobid for each in lines if each.job.state == JobState.COMPLETED}),
         "cpu_held_s": held_s,
         "cpu_used_s": round(used_s, 3),

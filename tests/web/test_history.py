@@ -7,6 +7,8 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
 from tests.web.stage import Visitor
@@ -35,10 +37,11 @@ def test_a_forgotten_job_keeps_its_page_and_its_output_for_its_owner(tmp_path):
 
 
 @thorough_only
-def test_a_job_that_never_could_start_is_in_the_history_and_the_week(tmp_path):
+@pytest.mark.parametrize(("options", "count"), [("--hold", 1), ("--hold --array=1-5", 5)])
+def test_a_job_that_never_could_start_is_in_the_history_and_the_week(tmp_path, options, count):
     with Daemons() as cluster:
         me = logged_in(cluster, ME.pw_name)
-        me.post("/jobs", {"action": "cancel", "job": submitted(me, tmp_path, "true", options="--hold")})
+        me.post("/jobs", {"action": "cancel", "job": submitted(me, tmp_path, "true", options=options)})
         page_with(cluster, me, "/history", "1 of 1")
         words = [sys.executable, "-m", "flurm.cli.main", "stats", "--json", "--config", str(cluster.config)]
-        assert json.loads(subprocess.check_output(words))["total"]["jobs"] == 1
+        assert json.loads(subprocess.check_output(words))["total"]["jobs"] == count

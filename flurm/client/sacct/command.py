@@ -8,8 +8,6 @@ import sys
 import time
 from collections.abc import Callable
 
-from msgspec.structs import replace
-
 from flurm.accounting.periods import day_of
 from flurm.bridge import states, users
 from flurm.bridge.states import job_state
@@ -23,10 +21,9 @@ from flurm.client.errors import CommandError
 from flurm.client.name_lists import NameList
 from flurm.client.options import DOCUMENTS, Given, UsageError, flag, maybe, parse, takes
 from flurm.client.sacct import completion
-from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, NEWER, Line, job_name, state_named
+from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, NEWER, Line, job_name, state_named, tasks_of
 from flurm.client.steps.names import selected
 from flurm.client.texts import clock
-from flurm.core.records.bits import bits_of
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL, JobReason, JobState
 from protocol.constants import DbdMessageType as Dbd
@@ -143,7 +140,7 @@ def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
         return []
     jobs = asked.items(Dbd.DBD_GET_JOBS_COND, cond)
     if "array" in options:
-        jobs = [task for job in jobs for task in _tasks(job)]
+        jobs = [task for job in jobs for task in tasks_of(job)]
     for job in jobs if "use_local_uid" in options else ():
         if job.user and (uid := users.uid_of(job.user)) is not None:
             job.uid = uid
@@ -211,12 +208,6 @@ def _window(cond: wire.DbJobCond) -> str:
     start_s, end_s = _span_s(cond)
     which = ",".join(states.job_state(int(each or 0)) for each in cond.state_list or ()) or "Eligible"
     return f"sacct: Jobs {which} in the time window from {clock(start_s) if start_s else 'Epoch 0'} to {clock(end_s)}"
-
-
-def _tasks(job: wire.DbJob) -> list[wire.DbJob]:
-    """One for each of those that wait as one."""
-    waiting = bits_of(int(job.array_task_str or "0", 16))
-    return [replace(job, array_task_id=each, array_task_str=None) for each in waiting] or [job]
 
 
 def _scheduler(word: str) -> int:

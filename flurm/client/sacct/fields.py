@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from flurm.accounting.tres import amounts
 from flurm.bridge import states
 from flurm.bridge.task_lists import as_written
@@ -15,6 +17,7 @@ from flurm.client.accounting.amounts import FITTING, amount
 from flurm.client.accounting.asking import Accounts
 from flurm.client.accounting.measured import MEASURED, SPEEDS, disks
 from flurm.client.accounting.table import Column
+from flurm.core.records.bits import bits_of
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, TaskDistribution
 from protocol.credential import sluid_text
@@ -22,7 +25,7 @@ from protocol.dbd_constants import DbJobFlag
 from protocol.job_ids import part_text
 from protocol.messages import DbJob, DbStep
 
-__all__ = ["COLUMNS", "FLAGS", "LONG", "NEWER", "Line", "job_name", "state_named"]
+__all__ = ["COLUMNS", "FLAGS", "LONG", "NEWER", "Line", "job_name", "state_named", "tasks_of"]
 
 STEPS = {BATCH_STEP: "batch", EXTERN_STEP: "extern", INTERACTIVE_STEP: "interactive"}
 LONG = (
@@ -96,6 +99,12 @@ def job_name(job: DbJob) -> str:
     if job.array_task_id != NO_VAL:
         return f"{job.array_job_id}_{job.array_task_id}"
     return f"{job.het_job_id}+{job.het_job_offset}" if job.het_job_id else str(job.jobid)
+
+
+def tasks_of(job: DbJob) -> list[DbJob]:
+    """One for each of the tasks that wait as one, or were cancelled so; else the job itself."""
+    waiting = bits_of(int(job.array_task_str or "0", 16))
+    return [replace(job, array_task_id=each, array_task_str=None) for each in waiting] or [job]
 
 
 def state_named(word: str) -> int:
