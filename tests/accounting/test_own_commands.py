@@ -43,6 +43,7 @@ OTHERS = (
     "sacctmgr list user",
     "sacctmgr list user withassoc format=user,maxsubmitjobsperuser,maxjobspu,maxtrespu,maxjobs,maxsubmit",
     "sacctmgr list qos",
+    "sacctmgr list qos format=usagefactor%8,usagefactor%7,usagefactor%4",
     "sacctmgr list qos format=name,maxjobs,maxsubmit,maxsubmitjobs,maxsubmitjobspu,maxsubmitjobspa",
     "sacctmgr list assoc format=user,maxsubmitjobspu",
     "sacctmgr list cluster withfed",
@@ -57,6 +58,13 @@ OTHERS = (
     "sacctmgr -P show event all_time where nodes=n4 state=down user=root format=duration,eventraw,stateraw,tres",
     f"sacctmgr show reservation {SPAN} format=name,associations,flags,id,nodenames,start,end,tres",
     f"sacctmgr -P show reservation {SPAN}",
+    "sacctmgr show reservation name=class",
+    "sacctmgr show reservation nodes=n[1-4] cluster=testc format=name",
+    "sacctmgr show transaction withassoc",
+    "sacctmgr show tres format=name,type",
+    "sacctmgr show wckey wckey=red",
+    "sacctmgr -P show event all_time states=idle,fail format=nodename",
+    "sacctmgr list cluster format=cluster,fedstateraw",
     "sacctmgr show transaction",
     "sacctmgr -nP show transaction action='Add Users' format=where,timestamp",
     "sacctmgr show wckey user=alice",
@@ -156,6 +164,7 @@ def test_our_sshare_prints_what_slurms_prints():
             "sshare",
             "sshare -alPm",
             "sshare -ahP",
+            "sshare -a -o normshares%7,levelfs%5",
             "sshare -U -u bob",
             "sshare -a -u bob -u root",
             "sshare -A physics -n -o user,id,levelfs,grptresraw",
@@ -250,6 +259,27 @@ def test_our_sacctmgr_makes_a_qos_as_slurms_does(office):
         assert office.does(f"sacctmgr -n list qos ours {look}") == theirs, words
         assert office.does(f"flurm sacctmgr -n list qos theirs {look}") == theirs, words
     office.does("sacctmgr -i delete qos ours,theirs")
+
+
+@thorough_only
+def test_federations_and_resources_are_listed_as_by_slurms(office):
+    office.does("sacctmgr -i add cluster east west; sacctmgr -i add federation both clusters=east,west")
+    office.does("sacctmgr -i add federation none; sacctmgr -i add resource ansys count=2 type=license")
+    office.does("sacctmgr -i add resource matlab count=5 type=license description=math cluster=east percentallowed=40")
+    try:
+        for words in (
+            "federation",
+            "federation tree",
+            "federation format=federation",
+            "federation federation=both format=cluster,id,fedstateraw",
+            "resource",
+            "resource descriptions=math",
+            "resource withclusters percentallowed=40",
+        ):
+            assert office.does(f"flurm sacctmgr list {words}") == office.does(f"sacctmgr list {words}"), words
+    finally:
+        office.does("for each in 'resource ansys,matlab' 'federation both,none' 'cluster east,west'; do "
+                    "sacctmgr -i delete $each; done")  # fmt: skip
 
 
 @thorough_only

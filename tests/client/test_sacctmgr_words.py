@@ -32,7 +32,8 @@ def test_c_is_no_cluster_to_change(asked, verb):
     ("kind", "key"),
     [
         *(("account", key) for key in ("c", "p", "g", "GRP", "m", "max")),
-        *(("qos", key) for key in ("min", "u", "usage", "pre")),
+        *(("account", key) for key in ("grpc", "grpcpu", "grpt", "grptre", "maxc", "maxcpu", "maxt", "maxtre")),
+        *(("qos", key) for key in ("min", "u", "usage", "pre", "maxcpu", "maxjobsa", "maxjobsaccrue")),
         ("user", "d"),
         ("user", "default"),
         ("cluster", "fe"),
@@ -47,6 +48,8 @@ def test_nothing_is_set_by_what_several_keys_begin_with(asked, kind, key):
     ("kind", "short", "full"),
     [
         ("account", "d=1 f=1 pa=1 pr=1 co=1 maxj=1", "description=1 share=1 parent=1 priority=1 comment=1 maxjobs=1"),
+        ("account", "grpj=1 maxjobsa=1 maxs=1", "grpjobs=1 maxjobsaccrue=1 maxsubmitjobs=1"),
+        ("qos", "maxj=1 maxjobsaccruepa=2", "maxjobsperuser=1 maxjobsaccrueperaccount=2"),
         ("account", "maxtrespj=cpu=1 maxtrespn=cpu=2", "maxtres=cpu=1 maxtrespernode=cpu=2"),
         ("qos", "maxtresminspj=cpu=1 preempt=a", "maxtresminsperjob=cpu=1 preempt=a"),
         ("qos", "maxtresrunminsperacct=cpu=1", "maxtresrunminspa=cpu=1"),
@@ -101,6 +104,16 @@ def test_a_switch_is_no_name(asked, book, word, field, value):
     wanted = books.BOOKS[book].begin(asked)
     setattr(wanted, field, value)
     assert books.read(books.BOOKS[book], [word], asked)[0] == wanted
+
+
+@pytest.mark.parametrize("words", [["start=2024-01-30", "all_time"], ["all_time", "start=2024-01-30"]])
+def test_all_time_takes_no_start_away(asked, words):
+    assert books.read(books.BOOKS["event"], words, asked)[0].period_start
+
+
+def test_reservations_are_of_all_clusters_and_only_the_bare_list_begins_yesterday(asked):
+    bare, named = (books.read(books.BOOKS["reservation"], words, asked)[0] for words in ([], ["name=old"]))
+    assert (bool(bare.time_start), named.time_start, bare.cluster_list, named.cluster_list) == (True, 0, None, None)
 
 
 def test_nor_is_it_that_of_a_resource(asked):

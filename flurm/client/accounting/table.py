@@ -12,7 +12,7 @@ from flurm.client.name_lists import NameList
 from flurm.client.options import Given, flag
 from flurm.console.visible import visible
 
-__all__ = ["LAYOUTS", "Column", "chosen", "named", "options_of", "show", "titles"]
+__all__ = ["LAYOUTS", "Column", "chosen", "fraction", "named", "options_of", "show", "titles"]
 
 T = TypeVar("T")
 LAYOUTS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
@@ -24,6 +24,19 @@ class Column(NamedTuple):
     title: str
     width: int
     value: Callable[[Any], object]
+
+
+class _Fraction(str):
+    """In a column that is too narrow it gets an exponent, and is not cut."""
+
+    value: float
+
+
+def fraction(value: float) -> str:
+    """With six places."""
+    text = _Fraction(f"{value:f}")
+    text.value = value
+    return text
 
 
 def named(word: str, known: Mapping[str, T], what: str) -> T:
@@ -71,7 +84,7 @@ def show(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, s
     safe: Callable[[str], str] = visible if sys.stdout.isatty() else str
 
     def line(cells: Iterable[object], mark: str = "") -> None:
-        texts = ["" if each is None else safe(str(each)) for each in cells]
+        texts = [each if isinstance(each, _Fraction) else "" if each is None else safe(str(each)) for each in cells]
         if has_bars:
             print(bar.join(texts) + bar * ("parsable2" not in options))
         else:
@@ -98,5 +111,9 @@ def _title_for(name: str, known: Iterable[str], others: Mapping[str, str]) -> st
 
 
 def _fitted(text: str, width: int, mark: str) -> str:
-    text = text[: abs(width) - len(mark)] + mark if len(text) > abs(width) > 0 else text
+    if len(text) > (room := abs(width)) > 0:
+        if isinstance(text, _Fraction):
+            text = f"{text.value:.{room - len('1.e+00') if room >= len('1.e+00') else 6}e}"
+        else:
+            text = text[: room - len(mark)] + mark
     return f"{text.rjust(width).ljust(-width)} "

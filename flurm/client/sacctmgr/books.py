@@ -24,7 +24,10 @@ __all__ = ["BOOKS", "Book", "field", "found", "read", "show"]
 
 Filter = tuple[str, Callable[[str], object]]
 """A field of the request, and how its value is read, which raises ValueError."""
-_STATES: dict[str, int] = {"down": NodeState.DOWN, "drain": NodeStateFlag.DRAIN, "fail": NodeStateFlag.FAIL}
+_STATES: dict[str, int] = {
+    "down": NodeState.DOWN, "drain": NodeStateFlag.DRAIN, "fail": NodeStateFlag.FAIL, "future": NodeState.FUTURE,
+    "idle": NodeState.IDLE,
+}  # fmt: skip
 _KINDS = {"cluster": EventType.CLUSTER, "node": EventType.NODE, "all": EventType.ALL}
 _PROBLEMS = {
     ProblemType.ACCT_NO_ASSOC: "Account has no Associations",
@@ -110,7 +113,7 @@ def _of_reservations(asked: Accounts) -> tuple[Column, ...]:
         field("TimeStart", 19, "time_start", texts.moment),
         field("TimeEnd", 19, "time_end", texts.moment),
         field("TRES", 20, "tres_str", asked.tres_text),
-        field("UnusedWall", 10, "unused_wall", "{:f}".format),
+        field("UnusedWall", 10, "unused_wall", table.fraction),
     )
 
 
@@ -165,7 +168,7 @@ BOOKS = {
     ),
     "reservation": Book(
         Dbd.DBD_GET_RESVS,
-        lambda asked: wire.DbReservationCond([asked.cluster], time_start=_yesterday()),
+        lambda _: wire.DbReservationCond(),
         {**_NAMES, **_CLUSTERS, **_TIMES, "nodes": ("nodes", str)},
         _of_reservations,
         "cluster,name%15,tres%30,start,end,unusedwall",
@@ -190,13 +193,13 @@ BOOKS = {
         Dbd.DBD_GET_TRES,
         lambda _: wire.DbTresCond(),
         {"type": ("type_list", parts), **_NAMES, **_DELETED},
-        lambda _: (field("Type", 8, "type"), field("Name", 15, "name"), field("ID", 6, "id")),
-        "type,name,id",
+        lambda _: (field("Type", 8, "type"), field("Name", 10, "name"), field("ID", 6, "id")),
+        "type,name%15,id",
     ),
     "wckey": Book(
         Dbd.DBD_GET_WCKEYS,
         lambda _: wire.DbWckeyCond(),
-        {**_NAMES, **_CLUSTERS, "users": ("user_list", parts), **_DELETED},
+        {**_NAMES, **_CLUSTERS, "users": ("user_list", parts), **_DELETED, "wckeys": _NAMES["names"]},
         lambda _: (
             field("WCKey", 10, "name"),
             field("Cluster", 10, "cluster"),
@@ -221,10 +224,15 @@ def read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
             name, value = chosen[0], chosen[1](unquoted(text))
             if (before := said.get(name)) and isinstance(value, list | str):
                 value = before + value if isinstance(value, list) else f"{before},{value}"
+            if name == "period_start" and not value:  # all_time takes away the default, not a start that was given
+                value = before or 0
             said[name] = value
             setattr(cond, name, value)
         else:
             formats.append(unquoted(text))
+    if book.request == Dbd.DBD_GET_RESVS:
+        cond.time_start = cond.time_start if words else _yesterday()
+        cond.cluster_list = cond.cluster_list or ([asked.cluster] if cond.nodes else None)  # a slurmdbd needs one
     return cond, ",".join(formats)
 
 
@@ -237,5 +245,6 @@ def show(book: Book, words: list[str], asked: Accounts, options: Mapping[str, st
     """Print them. Raises ValueError."""
     cond, wanted = read(book, words, asked)
     usual = _OF_CLUSTER_EVENTS if getattr(cond, "event_type", None) == EventType.CLUSTER else book.usual
+    usual += ",user,account,cluster" * getattr(cond, "with_assoc_info", 0)
     others = _OTHER_NAMES | ({"name": "WCKey"} if book is BOOKS["wckey"] else {})
     table.show(table.chosen(wanted or usual, book.columns(asked), **others), asked.items(book.request, cond), options)

@@ -33,6 +33,7 @@ _OF_CLUSTERS = (
     Value("ControlPort", "control_port", width=12),
     Value("RPC", "rpc_version", COUNT, 5),
     Value("ID", "fed_id", width=6),
+    Value("FedStateRaw", "fed_state", COUNT, 11),
     Value("TRES", "tres_str", TRES, 20),
     Value("NodeNames", "nodes", width=-15, title="NodeName"),
     Value("NodeCount", "tres_str", one_of(NODE), 9),

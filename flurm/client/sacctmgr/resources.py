@@ -21,7 +21,10 @@ from protocol.versions import Version
 __all__ = ["add", "delete", "is_meant", "modify", "show"]
 
 _FILTERS = {"names": "name_list", "clusters": "cluster_list", "server": "server_list"}
-_OF_LISTS = {"ids": "id_list", "servertype": "manager_list", "format": "format_list"}
+_OF_LISTS = {
+    "ids": "id_list", "servertype": "manager_list", "format": "format_list", "descriptions": "description_list",
+    "allowed": "allowed_list", "percentallowed": "allowed_list",
+}  # fmt: skip
 _VALUES = {
     "count": "count", "allowed": "allocated", "percentallowed": "allocated", "lastconsumed": "last_consumed",
     "description": "description", "servertype": "manager", "type": "type", "flags": "flags",

@@ -44,6 +44,7 @@ THINGS = {
 _BY_VALUE = {
     "account": "description organization parents users",
     "association": "ids parents qos defaultqos",
+    "federation": "federations",
     "qos": "ids description",
     "user": "adminlevel defaultaccount defaultwckey",
 }
@@ -51,7 +52,10 @@ _BY_VALUE = {
 _NEW_NAME = v.Value("NewName", "name")
 _NEVER_EMPTY = ("parent_acct", "flags", "default_acct", "name")
 """Where no value at all is a slip; it takes a list of QOS or a federation away."""
-_STEMS = ("c", "default", "fe", "grp", "max", "min", "p", "preemp", "usage")
+_STEMS = (
+    "c", "default", "fe", "grp", "grpcpu", "grptre", "max", "maxcpu", "maxjobsaccruep", "maxtre", "min", "p", "preemp",
+    "usage",
+)  # fmt: skip
 """Several keys begin with each, so it takes more than that to set one."""
 _WISHES = (
     "witha[ssociations] withc[oordinators] withf[ederation] withd[eleted] withs[ubaccounts] withr[awqoslevel] "

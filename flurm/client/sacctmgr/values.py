@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from flurm.accounting.tres import amounts
 from flurm.bridge.times import full_span, parse_minutes
 from flurm.client.accounting.asking import IN_MIB, Accounts, parts
-from flurm.client.accounting.table import named
+from flurm.client.accounting.table import fraction, named
 from flurm.client.federation import STATES, state_text
 from flurm.config.values import memory_mib
 from flurm.core.records.registry import AS_PARENT, CPU, LEVELS, MEMORY, NODE
@@ -163,7 +163,7 @@ MINUTES = Kind(
     lambda text, _: INFINITE if text == "-1" else parse_minutes(text),
     lambda value, _: full_span(60 * value) if value < NO_VAL else None,
 )
-FACTOR = Kind(_factor, lambda n, _: f"{n:f}" if n < NO_VAL else None)
+FACTOR = Kind(_factor, lambda n, _: fraction(n) if n < NO_VAL else None)
 TRES = Kind(_tres, lambda value, asked: asked.tres_text(value))
 QOS = Kind(lambda t, asked: INFINITE if t == "-1" else asked.id_of("qos", t), lambda value, asked: asked.qos.get(value))
 SOME_QOS = Kind(_qos, _qos_names)

@@ -39,7 +39,7 @@ _LONG = "rawshares,normshares,rawusage,normusage,effectvusage,fairshare,levelfs,
 
 
 def _fraction(value: float) -> str:
-    return "" if NO_VAL <= value < float("inf") else f"{value:f}"
+    return "" if NO_VAL <= value < float("inf") else table.fraction(value)
 
 
 COLUMNS = (
