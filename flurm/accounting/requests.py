@@ -7,6 +7,8 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from flurm.accounting import controllers, housekeeping
 from flurm.accounting.desk import Desk
 from flurm.accounting.errors import Away
@@ -111,7 +113,8 @@ def _wckeys(cond: wire.DbWckeyCond, desk: Desk) -> wire.DbdWckeys:
 
 
 def _clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdClusters:
-    books = desk.keeper.books
+    books, versions = desk.keeper.books, cond.rpc_version_list
+    cond = replace(cond, rpc_version_list=None)  # that of the own cluster is not in the registry
     try:
         with (books.current() if cond.with_usage else books.at_hand()).reading() as connection:
             found = usage.of_clusters(cond, desk.draft, connection).items or []
@@ -122,7 +125,7 @@ def _clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdClusters:
     for each in found:
         if each.name == desk.keeper.own_cluster:
             (each.control_host, each.control_port), each.rpc_version = desk.here, desk.version
-    return wire.DbdClusters(found)
+    return wire.DbdClusters([each for each in found if among(each.rpc_version, versions)])
 
 
 def _remove_clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdLines:

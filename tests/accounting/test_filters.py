@@ -47,3 +47,10 @@ def test_reservations_from_a_start_on_are_those_until_now(ledger, ask):
     ledger.sacct()
     assert [each.id for each in ask(Dbd.DBD_GET_RESVS, w.DbReservationCond())] == [1, 2]
     assert [each.id for each in ask(Dbd.DBD_GET_RESVS, w.DbReservationCond(time_start=1))] == [1]
+
+
+def test_a_controllers_own_cluster_is_chosen_by_the_version_that_is_shown_of_it(ledger, ask):
+    ledger.own_cluster = "cluster"
+    (own,) = ask(Dbd.DBD_GET_CLUSTERS, w.DbClusterCond(cluster_list=["cluster"]))
+    found = ask(Dbd.DBD_GET_CLUSTERS, w.DbClusterCond(rpc_version_list=[str(own.rpc_version)]))
+    assert [each.name for each in found] == ["cluster"]
