@@ -329,7 +329,7 @@ def test_a_step_gets_signals_from_its_owner_and_operators():
     assert kill(ALICE, signal=10) == Done()
     assert job.effects == (SignalJob(job.id, ("n1", "n2"), 10, step_id=0),)
     assert kill(ROOT) == Done()
-    assert job.effects[1:] == (CallSruns(job.id, ((caller(1), 0),)),)
+    assert job.effects == (CallSruns(job.id, ((caller(1), 0),)), SignalJob(job.id, ("n1", "n2"), 9, step_id=0))
     assert kill(BOB) == Rejected(Refusal.ACCESS_DENIED)
     assert kill(ALICE, step_id=7) == kill(ALICE, job_id=99) == Rejected(Refusal.INVALID_JOB_ID)
 

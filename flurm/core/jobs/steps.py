@@ -295,5 +295,5 @@ def signalled(job_id: int, step: Step, signal: int) -> tuple[Effect, ...]:
     """What sends a signal to a step; the srun of one that is killed does not wait for it for long."""
     to_nodes = SignalJob(job_id, tuple(share.node for share in step.shares), signal, step_id=step.id)
     if signal == SIGKILL and step.spec.srun.port:
-        return to_nodes, CallSruns(job_id, ((step.spec.srun, step.id),))
+        return CallSruns(job_id, ((step.spec.srun, step.id),)), to_nodes  # srun first, so that it can say why tasks die
     return (to_nodes,)
