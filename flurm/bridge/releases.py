@@ -13,6 +13,7 @@ from protocol.versions import Version
 __all__ = [
     "counts_tasks_on_nodes",
     "default_output",
+    "fills_nodes_with_tasks",
     "lets_partitions_grow",
     "refuses_empty_partition",
     "refuses_what_never_fits",
@@ -35,6 +36,11 @@ def lets_partitions_grow(version: int) -> bool:
 def refuses_empty_partition(version: int) -> bool:
     """Whether `--partition=` is refused, as a template leaves it. 26.05 takes it for the default partition."""
     return version <= Version.V24_11
+
+
+def fills_nodes_with_tasks(version: int) -> bool:
+    """Whether salloc tells srun of --ntasks-per-node tasks for every node, though --ntasks has asked for fewer."""
+    return version < Version.V23_02
 
 
 def default_output(version: int, *, is_array_task: bool) -> str | None:

@@ -30,6 +30,21 @@ def test_an_allocation_is_a_job_without_a_script_that_somebody_waits_for():
     assert asked(array_inx="0-3") == Rejected(Refusal.INVALID_ARRAY)
 
 
+@pytest.mark.parametrize(
+    ("release", "fields", "least"),
+    [
+        ("22.05", {"num_tasks": 5}, 4),
+        ("22.05", {"num_tasks": 5, "cpus_per_task": 2}, 8),
+        ("22.05", {"num_tasks": 5, "overcommit": 1}, 1),
+        ("24.11", {"num_tasks": 5}, 1),
+    ],
+)
+def test_an_old_salloc_gets_the_cpus_of_all_the_tasks_that_it_will_count(release, fields, least):
+    record = description(script=None, environment=[], min_nodes=2, ntasks_per_node=4, **fields)
+    call = ask(MessageType.REQUEST_RESOURCE_ALLOCATION, record, context(release=release))
+    assert (call.command.spec.min_cpus_per_node or 1) == least
+
+
 def told(world, job):
     state = context(state=world.cluster)
     assert allocations.is_decided(world.job(job))

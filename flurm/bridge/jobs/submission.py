@@ -132,8 +132,10 @@ def without_script(record: JobDescription, context: Context) -> SubmitJob | Reje
         return request
     if isinstance(dependencies, Rejected):
         return dependencies
+    spec, script = request
     return SubmitJob(
-        *request,
+        _with_full_nodes(spec) if releases.fills_nodes_with_tasks(context.version) else spec,
+        script,
         now_s=context.now_s,
         dependencies=dependencies or (),
         hold=record.priority == 0,
@@ -188,6 +190,14 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
     if spec.acctg_freq and is_too_seldom(spec, context):
         return Rejected(Refusal.INVALID_ACCT_FREQ)
     return spec, Script(argv=tuple(item for item in record.argv if item is not None)).with_(**own)
+
+
+def _with_full_nodes(spec: JobSpec) -> JobSpec:
+    """With the CPUs for all of --ntasks-per-node on each node, where its tasks alone might not bring them."""
+    each = spec.ntasks_per_node
+    if not each or spec.overcommit or spec.num_tasks == each * spec.min_nodes:
+        return spec
+    return spec.with_(min_cpus_per_node=max(spec.min_cpus_per_node or 1, each * (spec.cpus_per_task or 1)))
 
 
 def _bit_flags(record: JobDescription, context: Context) -> int:
