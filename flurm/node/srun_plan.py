@@ -18,7 +18,7 @@ from protocol.stdio import decode_init, encode_init
 
 __all__ = ["make_srun_plan", "opening_for"]
 
-_FOR_MPI = ("SLURM_MPI_TYPE", "SLURM_PMI2_")
+_FOR_MPI = "SLURM_PMI2_"
 """What srun tells the node alone."""
 
 
@@ -97,7 +97,10 @@ def _environment(spec: SrunSpec, submitted: environment.Submitted, node_name: st
         "SLURM_UMASK": "" if submitted.umask is None else f"{submitted.umask:04o}",
     }
     own |= {name: value for name, value in optional.items() if value}
-    return {name: value for name, value in submitted.variables.items() if not name.startswith(_FOR_MPI)} | own
+    sent = {name: value for name, value in submitted.variables.items() if not name.startswith(_FOR_MPI)}
+    if sent.get("SLURM_MPI_TYPE") == "none":
+        del sent["SLURM_MPI_TYPE"]
+    return sent | own
 
 
 def _pmi(spec: SrunSpec, pmi: PmiAddress, node_name: str) -> dict[str, Any]:

@@ -65,6 +65,15 @@ def test_srun_hears_what_its_tasks_say_and_how_they_end(cluster, srun):
     assert (heard.step_id, heard.range_first, heard.range_last, heard.step_rc) == (srun.step, 0, 0, 3 << 8)
 
 
+@pytest.mark.parametrize(("kind", "told"), [("pmi2", b"pmi2"), ("none", b"unset")])
+def test_tasks_are_told_their_kind_of_mpi_if_they_have_one(cluster, srun, kind, told):
+    env = ["PATH=/usr/bin:/bin", f"SLURM_MPI_TYPE={kind}", "SLURM_PMI2_SRUN_PORT=1", "SLURM_PMI2_STEP_NODES=n1"]
+    assert ask(cluster, srun.request("sh", "-c", "echo ${SLURM_MPI_TYPE-unset}$SLURM_PMI2_SRUN_PORT", env=env)) == 0
+    srun.connect()
+    srun.launched()
+    assert srun.output()[PacketType.STDOUT].split() == [told, told]
+
+
 def test_tasks_open_their_streams_by_name(cluster, srun):
     assert ask(cluster, srun.request("sh", "-ec", ": < /dev/stdin; echo a > /dev/stdout; echo b > /dev/stderr")) == 0
     srun.connect()
