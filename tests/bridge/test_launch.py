@@ -165,6 +165,8 @@ def test_a_job_of_so_many_tasks_per_node_is_told_their_number_once(submitted):
      ["SLURM_CPU_FREQ_REQ=Low-High:OnDemand"]),
     ({"cpu_freq_max": 2400000}, ["SLURM_CPU_FREQ_REQ=2400000"]),
     ({"cpu_freq_governor": 0x82000000}, ["SLURM_CPU_FREQ_REQ=Performance"]),
+    ({"cpu_freq_max": 0x80000001, "cpu_freq_governor": 0x80800000}, ["SLURM_CPU_FREQ_REQ=Low"]),
+    ({"network": "no_vni"}, ["SLURM_NETWORK=no_vni"]),
     ({"profile": 6}, ["SLURM_PROFILE=Energy,Task"]),
     ({"profile": 1}, ["SLURM_PROFILE=None"]),
     ({"acctg_freq": "task=7"}, ["SLURM_ACCTG_FREQ=task=7"]),
@@ -174,6 +176,15 @@ def test_the_steps_of_a_script_inherit_what_newer_sbatch_does_not_write_down(ask
     job = job_of("22.05", "sbatch-plain", theirs.cred.credential, blobs)
     ours, plain = (launched(each, blobs, 0x2600) for each in (job.with_(spec=job.spec.with_(**asked)), job))
     assert sorted({*ours.environment} - {*plain.environment}) == told
+
+
+def test_they_inherit_the_jobs_own_options_before_those_of_the_job_that_submitted_it():
+    theirs, blobs = sent("24.11", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH"), Blobs()
+    job = job_of("24.11", "sbatch-plain", theirs.cred.credential, blobs)
+    (environment,) = blobs.put_many([b"SLURM_ACCTG_FREQ=task=7"])
+    spec, script = job.spec.with_(acctg_freq="task=9"), job.script.with_(environment_digest=environment)
+    ours = launched(job.with_(spec=spec, script=script), blobs, 0x2A00)
+    assert [item for item in ours.environment if "ACCTG_FREQ" in item] == ["SLURM_ACCTG_FREQ=task=9"]
 
 
 @pytest.mark.parametrize(("open_mode", "told"), [(0, []), (1, ["SLURM_OPEN_MODE=a"]), (2, ["SLURM_OPEN_MODE=t"])])

@@ -16,6 +16,7 @@ def variables(spec: JobSpec) -> dict[str, str]:
     told = {
         "SLURM_ACCTG_FREQ": spec.acctg_freq,
         "SLURM_CPU_FREQ_REQ": _frequency(spec),
+        "SLURM_NETWORK": spec.network,
         "SLURM_PROFILE": spec.profile and _profile(spec.profile),
     }
     return {name: value for name, value in told.items() if value}
@@ -25,6 +26,8 @@ def _frequency(spec: JobSpec) -> str:
     def words(*numbers: int | None) -> str:
         return "-".join(_FREQUENCIES.get(each, str(each)) for each in numbers if each)
 
+    if spec.cpu_freq_max and not spec.cpu_freq_min:  # a governor goes only with a range; sbatch has added this one
+        return words(spec.cpu_freq_max)
     return ":".join(filter(None, (words(spec.cpu_freq_min, spec.cpu_freq_max), words(spec.cpu_freq_governor))))
 
 

@@ -191,7 +191,8 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     items = _with(items, "SLURM_JOB_NAME", as_given(job.script.name))
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in given:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
-    items += [f"{name}={as_given(text)}" for name, text in for_srun.variables(job.spec).items() if name not in given]
+    for name, text in for_srun.variables(job.spec).items():
+        items = _with(items, name, as_given(text))
     if job.spec.num_tasks and "SLURM_NTASKS" not in given:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
