@@ -9,6 +9,7 @@ from __future__ import annotations
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.asked import PATH
+from flurm.core.around.triggers import armed
 from flurm.core.commands import ClearTriggers, ControllerEvent, SetTrigger
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
@@ -80,11 +81,8 @@ def _only(record: wire.TriggerMessage) -> wire.Trigger | None:
 
 
 def trigger_get(record: None, context: Context) -> Answer:
-    """REQUEST_TRIGGER_GET: every trigger; strigger itself leaves out what was not asked for."""
-    triggers = context.cluster.triggers
-    return MessageType.RESPONSE_TRIGGER_GET, wire.TriggerMessage(
-        [_shown(triggers[number]) for number in sorted(triggers)]
-    )
+    """REQUEST_TRIGGER_GET: all that wait for an event; strigger itself leaves out what was not asked for."""
+    return MessageType.RESPONSE_TRIGGER_GET, wire.TriggerMessage([_shown(each) for each in armed(context.cluster)])
 
 
 def _shown(trigger: Trigger) -> wire.Trigger:

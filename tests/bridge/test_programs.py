@@ -60,6 +60,14 @@ def test_a_trigger_is_set_for_who_asks_and_shown_as_it_was_set():
     assert shown == one(offset=0x8000 - 30, program="/bin/x a", **expected)
 
 
+@pytest.mark.parametrize(("permanent", "listed"), [(False, 0), (True, 1)])
+def test_a_trigger_whose_event_has_been_is_listed_only_if_it_will_wait_again(permanent, listed):
+    pulled = Trigger(id=1, resource=NODE, kind=DOWN, program="/bin/x", user_id=ROOT, permanent=permanent, due_s=1)
+    state = cluster().with_(triggers=cluster().triggers.set(1, pulled))
+    _, shown = ask(MessageType.REQUEST_TRIGGER_GET, None, context(ALICE, state=state))
+    assert len(shown.triggers) == listed
+
+
 @pytest.mark.parametrize(
     ("fields", "meant"),
     [

@@ -118,6 +118,18 @@ def test_an_offset_puts_the_program_off():
     assert told(w, seconds=30) == ["n1"]
 
 
+def test_one_that_waits_out_its_offset_may_be_set_anew_unless_it_is_permanent():
+    w, once, always = World(nodes=2), trigger(K.DOWN, offset_s=60), trigger(K.DOWN, offset_s=60, permanent=True)
+    setting(w, once)
+    setting(w, always)
+    node(w, "n1", "down")
+    assert told(w) == []
+    assert setting(w, once) == Done()
+    assert code(setting(w, always)) is Refusal.TRIGGER_DUPLICATE
+    node(w, "n2", "down")
+    assert told(w, seconds=90) == ["n1", "n1", "n2"]
+
+
 def test_the_end_of_a_job_and_its_time_limit_are_told():
     w = World()
     job_id = w.start(time_limit_min=1)

@@ -34,6 +34,16 @@ def may_set(cluster: Cluster, user_id: int) -> bool:
     return is_super_user(cluster, user_id) or cluster.settings.user_triggers
 
 
+def armed(cluster: Cluster) -> list[Trigger]:
+    """The triggers that an event can still set off, by id: not those that only wait out their offset."""
+    every = (cluster.triggers[number] for number in sorted(cluster.triggers))
+    return [trigger for trigger in every if not trigger.due_s or _comes_again(trigger)]
+
+
+def _comes_again(trigger: Trigger) -> bool:
+    return trigger.permanent and not trigger.kind & _ONCE
+
+
 def set_trigger(cluster: Cluster, command: SetTrigger) -> Outcome:
     """Wait for an event."""
     new = command.trigger.with_(user_id=command.user_id)
@@ -44,7 +54,8 @@ def set_trigger(cluster: Cluster, command: SetTrigger) -> Outcome:
     refusal = _misfit(cluster, new)
     if refusal is not None:
         return rejected(cluster, refusal)
-    if any(_is_same(new, known) for known in cluster.triggers.values()):
+    others = armed(cluster) if cluster.machine_version >= 2 else cluster.triggers.values()
+    if any(_is_same(new, known) for known in others):
         return rejected(cluster, Refusal.TRIGGER_DUPLICATE)
     number = cluster.next_trigger
     return Outcome(cluster.with_(triggers=cluster.triggers.set(number, new.with_(id=number)), next_trigger=number + 1))
@@ -153,7 +164,7 @@ def _fire(cluster: Cluster, trigger: Trigger, now_s: int) -> Cluster:
         cluster, TRIGGER, (trigger.program,), now_s,
         arguments=(trigger.argument,), user_id=trigger.user_id, limit_s=LIMIT_S,
     )  # fmt: skip
-    if trigger.permanent and not trigger.kind & _ONCE:
+    if _comes_again(trigger):
         again = trigger.with_(due_s=0, argument="", fired_s=now_s)
         return cluster.with_(triggers=cluster.triggers.set(trigger.id, again))
     return cluster.with_(triggers=cluster.triggers.delete(trigger.id))
