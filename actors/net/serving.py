@@ -323,7 +323,7 @@ class Service:
 
     def _worded(self, reply: Any, exchange: Exchange, context: Context) -> Reply:
         frame = exchange.frame
-        answer = replies.to_wire(find(frame.msg_type).form, reply, context)
+        answer = replies.to_wire(find(frame.msg_type).form, reply, context, exchange.record)
         if exchange.message and frame.msg_type == MessageType.REQUEST_UPDATE_JOB:
             answer = replies.with_words(answer, exchange.message)
         return self._framer.reply(frame, *answer)

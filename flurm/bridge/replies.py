@@ -13,7 +13,7 @@ from flurm.core.jobs.targets import describe, parse_target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
-from protocol.constants import BATCH_STEP, NO_VAL, MessageType
+from protocol.constants import BATCH_STEP, NO_VAL, KillFlag, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.versions import Version
 
@@ -35,7 +35,7 @@ class Form(Enum):
     ONE_NUMBER = auto()
     """One number even for an array: success where any task took it."""
     JOBS = auto()
-    """A list of the jobs that did not take it."""
+    """A list of the jobs that did not take it; of the others too where the request says so."""
     RESOURCES = auto()
     """Which resources are tracked."""
     ALLOCATION = auto()
@@ -84,7 +84,7 @@ _UNAVAILABLE = {
 }
 
 
-def to_wire(form: Form, reply: Reply, context: Context) -> Answer:
+def to_wire(form: Form, reply: Reply, context: Context, asked: object = None) -> Answer:
     """The message type and record of the answer to a request that is answered in this form."""
     match reply:
         case Submitted(job_id, message):
@@ -96,7 +96,7 @@ def to_wire(form: Form, reply: Reply, context: Context) -> Answer:
         case Rejected(code, text):
             return _code(form, code_of(code), text, context)
         case Results(results) if form is Form.JOBS:
-            return MessageType.RESPONSE_KILL_JOBS, _killed(results)
+            return MessageType.RESPONSE_KILL_JOBS, _killed(results, asked)
         case Results(results) if form is Form.ONE_NUMBER:
             return _code(form, _common_code(results), None, context)
         case Results(results):
@@ -165,14 +165,15 @@ def _array_errors(results: tuple[Result, ...]) -> wire.JobArrayErrors:
     return wire.JobArrayErrors(job_array=errors)
 
 
-def _killed(results: tuple[Result, ...]) -> wire.KillJobsResponse:
-    """Only what went wrong is told; clients print nothing of the rest."""
-    jobs = []
+def _killed(results: tuple[Result, ...], asked: object) -> wire.KillJobsResponse:
+    """What went wrong; the rest only for `scancel --verbose`, which prints a line for each."""
+    jobs, is_verbose = [], isinstance(asked, wire.KillJobs) and asked.flags & KillFlag.JOBS_VERBOSE
     for each in results:
-        if each.code is None or (target := parse_target(each.target)) is None:
+        if (each.code is None and not is_verbose) or (target := parse_target(each.target)) is None:
             continue
-        code = code_of(each.code)
-        jobs.append(wire.KillJobResult(code, errno_text(code), selected(target), real_job_id=target.job_id))
+        code = 0 if each.code is None else code_of(each.code)
+        text = errno_text(code) if code else None
+        jobs.append(wire.KillJobResult(code, text, selected(target), real_job_id=target.job_id))
     return wire.KillJobsResponse(jobs=jobs)
 
 
