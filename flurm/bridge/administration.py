@@ -221,7 +221,7 @@ def create_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
     """REQUEST_CREATE_PARTITION: scontrol create partitionname."""
     if refusal := _refusal_of_partition(record, context):
         return refusal
-    partition = Partition(name=record.name or "").with_(**_partition_changes(record, context))
+    partition = Partition(name=record.name or "", min_nodes=1).with_(**_partition_changes(record, context))
     if record.state_up != NO_VAL16:
         partition = partition.with_(state=PartitionState(record.state_up))
     if (partition.default_time_min or 0) > partition.max_time_min:  # no job could start that names no time

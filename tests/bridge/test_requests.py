@@ -353,7 +353,7 @@ def test_a_partition_field_means_what_it_means_to_slurm(fields, changes):
 def test_partitions_come_and_go():
     record = wire.PartitionUpdate(name="new", nodes="n[1-2]", max_time=5)
     create = command("REQUEST_CREATE_PARTITION", record, ROOT)
-    assert create.partition == Partition(name="new", nodes="n[1-2]", max_time_min=5)
+    assert create.partition == Partition(name="new", nodes="n[1-2]", max_time_min=5, min_nodes=1)
     delete = recorded("scontrol-delete-partition", "REQUEST_DELETE_PARTITION", uid=ROOT)
     assert delete.name == "newpart"
 
