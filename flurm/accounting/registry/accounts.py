@@ -60,8 +60,11 @@ def _coordinators(rows: list[Account], draft: Draft) -> list[User]:
 def _update(action: int, row: Account, record: wire.DbAccount, draft: Draft) -> None:
     if record.flags & AccountFlag.USER_COORD:
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM has no UsersAreCoords: add each coordinator")
-    description, organization = record.description or row.description, record.organization or row.organization
-    draft.change(action, row, description=description, organization=organization)
+    texts = {"description": record.description, "organization": record.organization}
+    unsaid = (None, "") if action == Dbd.DBD_ADD_ACCOUNTS else (None,)
+    draft.change(
+        action, row, **{field: getattr(row, field) if text in unsaid else text for field, text in texts.items()}
+    )
 
 
 def _add(name: str, parent: str, record: wire.DbAccount, draft: Draft) -> bool:

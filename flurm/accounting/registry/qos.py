@@ -50,10 +50,11 @@ def _update(action: int, row: Qos, record: wire.DbQos, draft: Draft) -> None:
     if record.preempt_list:
         given = associations.qos_words(record.preempt_list, draft)
         preempts = changed_ids(preempts, given) if given else set()
+    is_cleared = record.description == "" and action == Dbd.DBD_MODIFY_QOS
     draft.change(
         action,
         row,
-        description=record.description or row.description,
+        description="" if is_cleared else record.description or row.description,
         flags=changed_flags(row.flags, int(record.flags)),
         preempts=tuple(sorted(preempts)),
         preempt_mode=row.preempt_mode if record.preempt_mode == NO_VAL16 else record.preempt_mode,
