@@ -213,5 +213,5 @@ HOSTS = Value(_STRINGS, lambda value, _: hostlist.expand(value), _hosts)
 USER = Value(_STRING, lambda uid, _: users.user_name(uid) or "", _number_of("user", users.uid_of))
 GROUP = Value(_STRING, lambda gid, _: users.group_name(gid) or "", _number_of("group", users.gid_of))
 NOTHING = Value({"type": "object"}, lambda value, _: {})
-NO_LIST = Value({"type": "array", "items": {}}, lambda value, _: [])
+NO_LIST = Value({"type": "array", "items": {}}, lambda value, _: [], lambda given, _: given)
 """Keys that Slurm has given up and still writes."""

@@ -282,3 +282,70 @@ def test_squeue_fails_for_one_job_that_nobody_knows_and_not_for_several(served):
     assert json.loads(served.printed(squeue, "--json=latest -j 99998,99999"))["jobs"] == []
     with pytest.raises(CommandError, match="Invalid job id specified"):
         served.printed(squeue, "--json=latest -j 99999")
+
+
+def test_a_partition_that_is_made_is_for_at_least_one_node(served):
+    ask = served.door().ask
+    done(ask("POST", f"{SLURM}/partitions", {"partitions": [{"name": "least"}]}))
+    (found,) = done(ask("GET", f"{SLURM}/partition/least"))["partitions"]
+    done(ask("DELETE", f"{SLURM}/partition/least"))
+    assert found["minimums"]["nodes"] == 1
+
+
+@pytest.mark.parametrize(
+    ("key", "field"), [("accounts", "description"), ("accounts", "organization"), ("qos", "description")]
+)
+def test_an_empty_text_replaces_the_one_that_is_there_and_a_missing_one_does_not(served, key, field):
+    ask = served.door().ask
+    for change, text in (({field: "some"}, "some"), ({}, "some"), ({field: ""}, "")):
+        done(ask("POST", f"{SLURMDB}/{key}", {key: [{"name": "blank"} | change]}))
+        assert [each[field] for each in done(ask("GET", f"{SLURMDB}/{key}"))[key] if each["name"] == "blank"] == [text]
+
+
+def test_users_are_listed_without_what_they_coordinate(served):
+    ask = served.door().ask
+    user = {"name": "chief", "coordinators": [{"name": "ruled"}]}
+    done(ask("POST", f"{SLURMDB}/config", {"accounts": [{"name": "ruled"}], "users": [user]}))
+    found = [done(ask("GET", f"{SLURMDB}/user/chief?with_coords={wish}"))["users"][0] for wish in ("true", "false")]
+    assert [len(each["coordinators"]) for each in found] == [1, 0]
+
+
+def test_the_id_of_a_qos_that_is_not_its_own_is_told(served):
+    def told(**qos) -> list[str]:
+        answer = done(served.door().ask("POST", f"{SLURMDB}/qos", {"qos": [qos]}))
+        return [each["source"] for each in answer["warnings"]]
+
+    assert [told(name="own", id=77), told(name="own", id=1), told(name="normal", id=1)] == [["id"], ["id"], []]
+    assert "no QOS with the id 78" in served.door().ask("POST", f"{SLURMDB}/qos", {"qos": [{"id": 78}]}).text
+
+
+@pytest.mark.parametrize("kind", [{"type": "foo", "name": "x"}, {"type": "gres"}, {"type": "cpu", "name": "x"}])
+@pytest.mark.parametrize(("path", "key"), [("tres", "TRES"), ("config", "tres")])
+def test_a_resource_that_nothing_could_use_is_refused_with_those_beside_it(served, path, key, kind):
+    answer = served.door().ask("POST", f"{SLURMDB}/{path}", {key: [{"type": "license", "name": "beside"}, kind]})
+    assert answer.status == 422
+    assert "beside" not in served.door().ask("GET", f"{SLURMDB}/tres").text
+
+
+@pytest.mark.parametrize("path", [f"{SLURM}/jobs/requeue", "/util/v0.0.45/hostlist", "/util/v0.0.45/hostnames"])
+def test_a_request_that_lacks_its_subject_is_refused(served, path):
+    assert served.door().ask("POST", path, {}).status == 422
+
+
+def test_wishes_without_effect_are_told(served):
+    ask, job = served.door().ask, served.submit(hold=True)
+    answers = {
+        "power_flags": ask("POST", f"/slurm/v0.0.40/job/{job}", {"power_flags": ["EQUAL_POWER"], "comment": "c"}),
+        "instances": ask(
+            "POST", "/slurmdb/v0.0.44/config", {"instances": [{"extra": "e"}], "qos": [{"name": "normal"}]}
+        ),
+    }
+    assert [each["source"] for answer in answers.values() for each in done(answer)["warnings"]] == [*answers]
+
+
+def test_who_cancels_with_the_flag_verbose_is_told_of_the_jobs_that_took_it(served):
+    ask, (first, second, third) = served.door().ask, (served.submit(hold=True) for _ in range(3))
+    (told,) = done(ask("DELETE", f"{SLURM}/jobs", {"jobs": [first], "flags": ["VERBOSE"]}))["status"]
+    assert (told["step_id"], told["error"]["code"], told["error"]["message"]) == (str(first), 0, "")
+    assert done(ask("DELETE", f"{SLURM}/jobs", {"jobs": [second]}))["status"] == []
+    done(ask("DELETE", f"/slurm/v0.0.40/job/{third}?flags=VERBOSE"))

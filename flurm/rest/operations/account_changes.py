@@ -5,11 +5,13 @@ A POST adds what is not there and changes what is; all of it is done, or nothing
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
 from msgspec.structs import replace
 
+from flurm.accounting import tres
 from flurm.net.persistent import TurnedDown
 from flurm.rest.answers import sent_back
 from flurm.rest.calls import Call, Operation, Result, with_defaults
@@ -26,16 +28,19 @@ from flurm.rest.operations.accounts import (
     Things,
 )
 from flurm.rest.scene import Failure
-from flurm.rest.shapes import Row, Shape, Unread
+from flurm.rest.shapes import Row, Shape, Unread, unheeded
 from flurm.rest.tables.common import job_named
 from flurm.rest.tables.history import AMENDMENT
 from flurm.rest.tables.registry import ADDED
 from protocol import messages as wire
+from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.errno import Errno, errno_text
 
 __all__ = ["OPERATIONS"]
+
+_NAMED_TRES = ("bb", "fs", "gres", "ic", "license")
 
 
 def _change(call: Call, number: int, request: Any) -> Any:
@@ -142,7 +147,13 @@ def _put_association(call: Call, place: wire.DbAssocMembers) -> None:
 
 
 def _put_qos(call: Call, qos: wire.DbQos) -> None:
-    qos.name = qos.name or call.scene.qos.get(qos.id)
+    if qos.id not in (0, NO_VAL):
+        owner = call.scene.qos.get(qos.id)
+        if not (qos.name or owner):
+            raise Failure(f"there is no QOS with the id {qos.id}", Errno.ESLURM_INVALID_QOS, "id")
+        qos.name = qos.name or owner
+        if (qos.name or "").lower() != owner:
+            call.scene.warn(f"'id' has no effect: {qos.id} is not that of {qos.name!r:.66}, and the name counts", "id")
     if _is_there(call, QOS, qos.name):
         _change(call, Dbd.DBD_MODIFY_QOS, wire.DbdModifyQos(QOS.named(qos.name), replace(qos, name=None)))
     else:
@@ -160,10 +171,15 @@ def _put_cluster(call: Call, cluster: wire.DbCluster) -> None:
     _change(call, Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([cluster]))
 
 
-def _put_tres(call: Call, kind: wire.DbTresNoalloc) -> None:
-    """The keeper makes this final at once."""
-    if not any((each.type, each.name or "") == (kind.type, kind.name or "") for each in call.scene.tres.values()):
-        _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres([replace(kind, count=0)]))
+def _put_tres(call: Call, kinds: list[wire.DbTresNoalloc]) -> None:
+    """The keeper makes this final at once, and none is ever removed."""
+    known = {(each.type, each.name or "") for each in call.scene.tres.values()}
+    new = [replace(each, count=0) for each in kinds if (each.type, each.name or "") not in known]
+    for name in (tres.name(each.type or "", each.name) for each in new):
+        if not re.match(f"({'|'.join(_NAMED_TRES)})/.", name, re.IGNORECASE):
+            raise Failure(f"a new TRES has a name and one of the types {', '.join(_NAMED_TRES)}: {name[:64]!r} has not")
+    if new:
+        _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres(new))
 
 
 def _put_all(things: Things, put: Callable[[Call, Any], None]) -> Operation:
@@ -183,7 +199,9 @@ def _sent_back(things: Things) -> Shape:
 
 
 def _add_tres(call: Call) -> None:
-    _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres([replace(each, count=0) for each in call.body.TRES]))
+    if not call.body.TRES:
+        raise Failure("expected a list of TRES", source="TRES")
+    _put_tres(call, call.body.TRES)
 
 
 def _put_everything(call: Call) -> None:
@@ -200,7 +218,7 @@ def _put_everything(call: Call) -> None:
     if not any(vars(call.body).values()):
         raise Failure(f"expected one of the lists {', '.join(vars(call.body))}")
     accounts, users, clusters, wckeys = map(read, ("accounts", "users", "clusters", "wckeys"))
-    put(_put_tres, read("tres"))
+    _put_tres(call, read("tres"))
     put(_put_cluster, clusters)
     named = (
         [each.get("name") for each in call.body.qos if isinstance(each, dict)] if type(call.body.qos) is list else []
@@ -292,7 +310,8 @@ def _remove_association(call: Call) -> Result:
 
 _REGISTRY = [row for row in EVERYTHING if row.key != "instances"]
 _LISTS = sent_back("config_req", _REGISTRY)
-_UNREAD = sent_back("config_req", [row._replace(kind=Unread(row.kind)) for row in _REGISTRY], EVERYTHING[-1])
+_INSTANCES = unheeded(EVERYTHING[-1], "FLURM keeps no list of them")
+_UNREAD = sent_back("config_req", [row._replace(kind=Unread(row.kind)) for row in _REGISTRY], _INSTANCES)
 _AMENDED = (Row("results", TEXTS),)
 _AMENDMENTS = Shape(
     "job_modify_req",

@@ -102,6 +102,15 @@ def _jobs(call: Call) -> Result:
     return JOBS.found(call, cond)
 
 
+def _users(call: Call) -> Result:
+    """FLURM's keeper tells what they coordinate whether or not it is asked to."""
+    found = USERS.get(call)
+    if not call.query.with_coords:
+        for user in found["users"]:
+            user.coord_accts = None
+    return found
+
+
 def _everything(call: Call) -> Result:
     wishes = {"with_assocs": True, "with_coords": True, "with_raw_qos": True}
     found = {}
@@ -164,8 +173,8 @@ OPERATIONS = (
     Operation("GET job/{job_id}", "get_job", "A job of the history", _jobs, JOBS.rows),
     _listing("accounts/", "accounts", "Accounts", ACCOUNTS),
     _listing("account/{account_name}", "account", "An account", ACCOUNTS),
-    _listing("users/", "users", "Users", USERS),
-    _listing("user/{name}", "user", "A user", USERS),
+    Operation("GET users/", "get_users", "Users", _users, USERS.rows, USERS.query),
+    Operation("GET user/{name}", "get_user", "A user", _users, USERS.rows, USERS.query),
     _listing("associations/", "associations", "Associations with their limits", ASSOCIATIONS),
     Operation("GET association/", "get_association", "One of them", _association, *_OF_PLACES),
     _listing("qos/", "qos", "QOS with their limits", QOS),

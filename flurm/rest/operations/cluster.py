@@ -269,7 +269,7 @@ OPERATIONS = (
     Operation("POST node/{node_name}", "post_node", "Change, drain or resume a node", _update_nodes, body=NODE_UPDATE),
     Operation("POST new/node/", "post_new_node", "Add nodes by a line of slurm.conf", _create_nodes,
         body=_LINE, since=44),
-    Operation("DELETE node/{node_name}", "delete_node", "Remove a node that was added", _delete_node),
+    Operation("DELETE node/{node_name}", "delete_node", "Remove a node that has no job", _delete_node),
     Operation("GET partitions/", "get_partitions", "The partitions that the user may see", _partitions,
         _PARTITIONS, SINCE),
     Operation("GET partition/{partition_name}", "get_partition", "A partition", _partitions, _PARTITIONS, SINCE),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flurm.rest.calls import Call, Operation, Result, with_defaults
 from flurm.rest.kinds import TEXT, TEXTS
+from flurm.rest.scene import Failure
 from flurm.rest.shapes import Row, Shape
 from protocol import hostlist
 
@@ -13,16 +14,20 @@ _NAMES, _LIST = Row("hostnames", TEXTS), Row("hostlist", TEXT)
 
 
 def _fold(call: Call) -> Result:
+    if call.body.hostnames is None:
+        raise Failure("expected hostnames", source="hostnames")
     return {"hostlist": hostlist.fold(hostlist.expand(",".join(call.body.hostnames)))}
 
 
 def _expand(call: Call) -> Result:
+    if call.body.hostlist is None:
+        raise Failure("expected hostlist", source="hostlist")
     return {"hostnames": hostlist.expand(call.body.hostlist)}
 
 
 OPERATIONS = (
     Operation("POST hostlist", "post_hostlist", "n1, n2 as n[1-2]", _fold,
-        (_LIST,), body=Shape("hostnames", _NAMES, make=with_defaults(hostnames=[])), since=44),
+        (_LIST,), body=Shape("hostnames", _NAMES, make=with_defaults(hostnames=None)), since=44),
     Operation("POST hostnames", "post_hostnames", "n[1-2] as n1, n2", _expand,
-        (_NAMES,), body=Shape("hostlist", _LIST, make=with_defaults(hostlist="")), since=44),
+        (_NAMES,), body=Shape("hostlist", _LIST, make=with_defaults(hostlist=None)), since=44),
 )  # fmt: skip

@@ -172,7 +172,7 @@ def _signal_one(call: Call) -> Result:
     call.query.flags = call.query.flags or int(KillFlag.FULL_JOB)
     failed = call.ask(MessageType.REQUEST_KILL_JOBS, call.query).jobs
     if call.scene.version < 42:  # their answer has no other place for it
-        refused = (each for each in failed if each.error_code != Errno.ESLURM_ALREADY_DONE)
+        refused = (each for each in failed if each.error_code not in (0, Errno.ESLURM_ALREADY_DONE))
         call.scene.errors += [Remark(f"{job_name(each.id)} was not signalled", each.error_code) for each in refused]
     return {"status": failed}
 
@@ -202,6 +202,8 @@ def _requeue_one(call: Call) -> Result:
 
 
 def _requeue_many(call: Call) -> Result:
+    if not call.body.jobs:
+        raise Failure("expected the jobs to requeue", source="jobs")
     found = []
     for name in [job_name(_named(each)) for each in call.body.jobs]:
         try:

@@ -240,7 +240,7 @@ _ALL = Shape(
     Row("partition", TEXT),
     Row("distribution_plane_size", U16, "plane_size", until=40),
     Row("distribution_plane_size", LIMIT16, "plane_size", since=41),
-    Row("power_flags", NO_LIST, whole_record, until=44),
+    unheeded(Row("power_flags", NO_LIST, until=44), "Slurm has given it up"),
     Row("prefer", TEXT),
     Row("hold", BOOL, put=_put_hold),
     Row("priority", LIMIT32, put=_put_priority),
