@@ -12,6 +12,7 @@ from flurm.client.accounting.asking import Accounts
 from flurm.client.sacctmgr import command, values
 from flurm.client.sacctmgr.changes import change
 from flurm.client.sreport.question import Question
+from flurm.config.records import Config
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
 from protocol.constants import INFINITE64
@@ -25,7 +26,7 @@ def sacctmgr(ledger, monkeypatch, capsys):
     def typed(line, by=0):
         asked = Accounts(SimpleNamespace(ask=ledger.client(by, whole=True), version=NEWEST), "cluster")
         monkeypatch.setattr(command, "accounts", lambda *_: nullcontext(asked))
-        status = command.run(["-inP", *shlex.split(line)], lambda: None)
+        status = command.run(["-inP", *shlex.split(line)], lambda: SimpleNamespace(config=Config()))
         return status, capsys.readouterr().out.splitlines()
 
     ledger.add("lab", "ann")

@@ -27,9 +27,9 @@ def test_a_resource_is_shared_counted_and_taken_away(sacctmgr, ledger):
     sacctmgr("modify resource cad set lastconsumed=7")
     assert listed() == ["cad|flex|40|cluster|25|7"] and ledger.registry().resources["cad@flex"].updated_s
     sacctmgr("delete resource cad where cluster=cluster")
-    assert listed() == ["cad|flex|40||0|7"]
+    assert listed() == [] and sacctmgr("list resource format=name,count")[1] == ["cad|40"]
     sacctmgr("delete resource cad")
-    assert listed() == []
+    assert sacctmgr("list resource")[1] == []
 
 
 @pytest.mark.parametrize(
@@ -91,6 +91,11 @@ def test_nor_is_any_while_the_controller_is_away():
 
     with pytest.raises(ValueError, match="does not say which jobs"):
         runaways_among([wire.DbJob(jobid=1, submit=10)], away)
+
+
+def test_the_oldest_runaway_comes_first():
+    history = [wire.DbJob(jobid=1, submit=20), wire.DbJob(jobid=2, submit=10)]
+    assert runaways_among(history, lambda *_: wire.JobInfoResponse(jobs=[])) == history[::-1]
 
 
 @thorough_only

@@ -8,6 +8,7 @@ import pytest
 
 from flurm.client.accounting.asking import Accounts
 from flurm.client.sacctmgr import command
+from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from protocol import messages as w
@@ -24,7 +25,7 @@ def sacctmgr(ledger, monkeypatch, capsys):
         )
 
     def typed(line):
-        command.run(["-inPQ", *shlex.split(line)], lambda: None)
+        command.run(["-inPQ", *shlex.split(line)], lambda: SimpleNamespace(config=Config()))
         return capsys.readouterr().out.splitlines()
 
     monkeypatch.setattr(command, "accounts", connected)
@@ -56,6 +57,17 @@ def test_a_user_of_several_clusters_has_one_line_with_his_default_where_he_is_as
     assert defaults("away") == defaults("cluster", ["away"]) == {"ann": "far", "ben": None}
     assert (defaults("cluster", accounts=["far"]), defaults("away", accounts=["far"])) == ({}, {"ann": "far"})
     assert (sacctmgr("list user ann"), sacctmgr("list user ann cluster=away")) == (["ann|lab|None"], ["ann|far|None"])
+
+
+def test_a_default_account_is_that_of_the_cluster_that_is_meant(sacctmgr):
+    for name in ("a", "z"):
+        sacctmgr(f"add cluster {name}")
+        sacctmgr(f"add account of{name} cluster={name}")
+        sacctmgr(f"add user ann,cat account=of{name} cluster={name}")
+    assert sacctmgr("list user ann,cat") == ["ann|lab|None", "cat||None"]
+    assert sacctmgr("list user ann,cat cluster=z,a") == ["ann|ofz|None", "cat|ofz|None"]
+    assert sacctmgr("list user ann cluster=a,cluster") == ["ann|ofa|None"]
+    assert sacctmgr("list user cat withassoc format=cluster,defaultaccount") == ["a|ofa", "z|ofz"]
 
 
 def test_quotes_that_no_shell_has_taken_off_are_no_part_of_a_value(sacctmgr):

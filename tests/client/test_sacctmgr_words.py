@@ -34,6 +34,7 @@ def test_c_is_no_cluster_to_change(asked, verb):
         *(("account", key) for key in ("c", "p", "g", "GRP", "m", "max")),
         *(("account", key) for key in ("grpc", "grpcpu", "grpt", "grptre", "maxc", "maxcpu", "maxt", "maxtre")),
         *(("qos", key) for key in ("min", "u", "usage", "pre", "maxcpu", "maxjobsa", "maxjobsaccrue")),
+        *(("qos", key) for key in ("maxsubmitp", "MaxSubmitJobsPer", "maxjobsp", "maxtresp")),
         ("user", "d"),
         ("user", "default"),
         ("cluster", "fe"),

@@ -44,8 +44,8 @@ def _chosen(cond: wire.DbResCond, draft: Draft) -> list[tuple[SharedResource, li
 
 
 def get(cond: wire.DbResCond, draft: Draft) -> wire.DbdResources:
-    """DBD_GET_RES."""
-    found = _chosen(cond, draft)
+    """DBD_GET_RES: where `with_clusters` is 1 only those that have one; sacctmgr asks with 2 before it adds."""
+    found = [(row, its) for row, its in _chosen(cond, draft) if its or cond.with_clusters != 1]
     return wire.DbdResources([shown.resource(row, its if cond.with_clusters else None) for row, its in found])
 
 

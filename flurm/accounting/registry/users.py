@@ -37,14 +37,14 @@ def _chosen(cond: wire.DbUserCond, draft: Draft, clusters: Words = None) -> list
 
 def get(cond: wire.DbUserCond, draft: Draft, here: str = "") -> wire.DbdUsers:
     """DBD_GET_USERS: under PrivateData=users himself alone. Who asks for defaults alone and names no cluster means
-    his own, `here`; with associations its defaults go before those of others."""
+    his own, `here`; his defaults are those of the first cluster meant on which he has an account."""
     shown, of = Shown(draft.registry), cond.assoc_cond
     only_defaults = AssocCondFlag.ONLY_DEFS in choosing.wishes(of)
     if only_defaults and here and not (cond.with_assocs or of.cluster_list):
         of = replace(of, cluster_list=[here])
     rows = [row for row in _chosen(cond, draft, of.cluster_list) if not draft.hides("users") or draft.is_he(row.name)]
-    first = here if cond.with_assocs and among(here, of.cluster_list) else ""
-    found = {row.name: shown.user(row, first) for row in rows}
+    meant = (words(of.cluster_list) or [here]) if cond.with_assocs or only_defaults else []
+    found = {row.name: shown.user(row, next((c for c in meant if c in row.default_accounts), "")) for row in rows}
     if cond.with_assocs or only_defaults:
         for place in choosing.seen(replace(of, with_deleted=of.with_deleted or cond.with_deleted), draft):
             if user := found.get(place.user or ""):

@@ -19,6 +19,7 @@ from flurm.client.sacctmgr.changes import InVain, change
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
 from flurm.client.sacctmgr.sentence import THINGS, Sentence
+from flurm.config.accounting import accounting_of
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
@@ -115,7 +116,7 @@ def _list(kind: str, words: list[str], options: Options, asked: Accounts, contro
     else:
         said = Sentence("list", [kind, *words], asked)
         if not as_document:
-            listing.show(said, options)
+            listing.show(said, options, with_wckey=kind == "user" and accounting_of(controller.config).tracks_wckeys)
             return 0
         question, records = said.number("GET"), listing.found(said, options)
     from flurm.client.documents import Printer

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from flurm.client.accounting import table
 from flurm.client.accounting.tree import in_tree, spans
 from flurm.client.sacctmgr import federations
@@ -12,8 +14,8 @@ from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.sacctmgr.values import CLASS, COUNT, OF_ASSOCIATIONS, OF_QOS, TEXT, TRES, Value, one_of
 from flurm.core.records.registry import NODE
 from protocol.constants import DbdMessageType as Dbd
-from protocol.dbd_constants import AccountFlag, ClusterFlag, QosCondFlag
-from protocol.messages import DbAssocCond
+from protocol.dbd_constants import AccountFlag, AssocCondFlag, ClusterFlag, QosCondFlag
+from protocol.messages import DbAssocCond, DbUser
 
 __all__ = ["found", "show"]
 
@@ -67,8 +69,8 @@ _WITH_PLACES = {
 }
 
 
-def show(said: Sentence, options: dict[str, str | None]) -> None:
-    """Print what a sentence names. Raises ValueError."""
+def show(said: Sentence, options: dict[str, str | None], *, with_wckey: bool = False) -> None:
+    """Print what a sentence names, users `with_wckey` under TrackWCKey. Raises ValueError."""
     if said.kind == "coordinator":
         raise ValueError("`list user withcoord` and `list account withcoord` show coordinators")
     things, has_places = found(said, options), _has_places(said, options)
@@ -84,7 +86,7 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
         raise ValueError("`list assoc tree` shows the tree of accounts")
     if "tree" in said.wishes:
         columns = [_indented(things) if each.title == "Account" else each for each in columns]
-    wanted = ",".join(said.which.get("format", ())) or _usual(said, has_places)
+    wanted = ",".join(said.which.get("format", ())) or _usual(said, has_places, with_wckey)
     taken = {each.title for each in columns}
     of_qos = [each for each in OF_QOS if (each.title or each.word) not in taken and "all" not in wanted.split(",")]
     columns += [table.Column(each.title or each.word, each.width, lambda _: None) for each in of_qos]  # as Slurm's
@@ -133,13 +135,13 @@ def _indented(associations: list[Any]) -> table.Column:
     return table.Column("Account", -20, lambda row: " " * depths[row[1].cluster, row[1].id] + row[1].acct)
 
 
-def _usual(said: Sentence, has_places: bool) -> str:
+def _usual(said: Sentence, has_places: bool, with_wckey: bool) -> str:
     more = [_WITH_PLACES[said.kind]] if has_places else []
     if "withcoordinators" in said.wishes and said.kind in _WITH_PLACES:
         more.insert(0 if said.kind == "user" else 1, "coordinators")
     if "withfederation" in said.wishes and said.kind == "cluster":
         more.append("federation,id,features,fedstate")
-    usual = _USUAL[said.kind]
+    usual = "user,defacct,defwckey,admin" if with_wckey else _USUAL[said.kind]
     return ",".join([usual.partition(",share")[0] if said.wishes & {"wolimits", "woplimits"} else usual, *more])
 
 
@@ -151,9 +153,13 @@ def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
     """The records that a sentence names."""
     cond, has_places = said.cond(), _has_places(said, options)
     if said.kind in ("account", "user"):
-        cond.with_assocs, cond.with_coords = int(has_places or said.is_about_places or said.kind == "user"), 1
+        as_document = said.kind == "user" and bool(options.keys() & {"json", "yaml"})
+        cond.with_assocs, cond.with_coords = int(has_places or said.is_about_places or as_document), 1
     if said.kind == "user":
         cond.with_wckeys = 1
+    if said.kind == "user" and not cond.with_assocs:  # so he is told with his defaults on this cluster
+        cond.assoc_cond.only_defs = 1
+        cond.assoc_cond.flags |= AssocCondFlag.ONLY_DEFS
     if said.kind == "account":
         cond.flags = AccountFlag.WCOORD | AccountFlag.WASSOC * cond.with_assocs
     if "withdeleted" in said.wishes:
@@ -168,5 +174,13 @@ def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
 
 def _rows(said: Sentence, things: list[Any], has_places: bool) -> list[Row]:
     if has_places:
-        return [(each, place) for each in things for place in each.assoc_list or [None]]
+        return [(_as_at(each, place), place) for each in things for place in each.assoc_list or [None]]
     return [(each, each if said.kind == "association" else getattr(each, "root_assoc", None)) for each in things]
+
+
+def _as_at(thing: Any, place: Any) -> Any:
+    """A user with his default account on the cluster of an association."""
+    if place is None or not isinstance(thing, DbUser):
+        return thing
+    there = (each.acct for each in thing.assoc_list or () if each.is_def == 1 and each.cluster == place.cluster)
+    return replace(thing, default_acct=next(there, thing.default_acct))

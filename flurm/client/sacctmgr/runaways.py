@@ -55,6 +55,7 @@ def show(words: list[str], asked: Accounts, home: Controller, options: Mapping[s
     jobs, known = asked.items(_UNENDED.request, cond), _known_on(cluster, asked, home)
     until_s = time.time() - _YOUNG_S  # an id may have been given again since: its older records are runaways too
     found = [each for each in jobs if each.submit < min(until_s, known.get(each.jobid, until_s))]
+    found.sort(key=lambda each: each.submit)
     if found:
         print("NOTE: the controller does not know these jobs. A commit ends each at its start, and it costs nothing.")
         table.show(columns, found, options)

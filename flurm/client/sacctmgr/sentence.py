@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import Any, NamedTuple, cast
 
@@ -186,4 +187,6 @@ class Sentence:
 
 
 def _is_vague(key: str, word: str) -> bool:
+    if re.fullmatch("max(jobs|submit|submitjobs|tres|tresrunmins)p(er?)?", key.lower()):  # per what?
+        return True
     return any(stem.startswith(key.lower()) and word.lower().startswith(stem) for stem in _STEMS)
