@@ -36,6 +36,8 @@ OTHERS = (
     ),
     "sacct -j 1 --env-vars",
     "sacct -j 99 -o all",
+    "sacct -j 99 -o all%30",
+    f"sacct -aX {THEN} -C ''",
     "sacct -e",
     "sshare -e",
     f"sacct -aX {THEN} -F schedmain,SchedSubmit --whole-hetjob=no --use-local-uid -o jobid,uid",
@@ -158,17 +160,21 @@ def test_a_job_that_was_cancelled_before_it_began_has_waited_until_then(office):
 
 @thorough_only
 def test_our_sshare_prints_what_slurms_prints():
-    with Office(Cast("embedded"), conf=("PriorityType=priority/multifactor",)) as office:
+    with Office(Cast("embedded"), conf=("PriorityType=priority/multifactor", "TrackWCKey=yes")) as office:
         office.does("sacctmgr -i add account physics fairshare=3; sacctmgr -i add user alice,bob account=physics")
+        office.does("sacctmgr -i modify user bob set fairshare=parent")
         for command in (
             "sshare",
             "sshare -alPm",
             "sshare -ahP",
             "sshare -a -o normshares%7,levelfs%5",
             "sshare -U -u bob",
+            "sshare -U -u 1002",
             "sshare -a -u bob -u root",
             "sshare -A physics -n -o user,id,levelfs,grptresraw",
             "scontrol -o show assoc_mgr",
+            "sacctmgr list user",
+            "sacctmgr list user withassoc",
         ):
             assert office.does(f"flurm {command}", "alice") == office.does(command, "alice")
 
@@ -312,6 +318,7 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sacct -o nothing", "Invalid field"),
         ("sacct -j x", "Bad job/step"),
         ("sacct --units=x", "there are K, M"),
+        ("sacct -s R,CG", "not kept in the history"),
         ("sacct -F odd", "Invalid job flag"),
         ("sstat -j 1.x", "Bad job/step"),
         ("sacctmgr -ri add account x", "readonly"),
@@ -353,3 +360,37 @@ def test_what_they_do_not_know_is_refused(office, command, said):
 )
 def test_other_names_mean_the_same(office, other, usual):
     assert office.tries(f"flurm {other} 2>&1").stdout == office.tries(f"flurm {usual} 2>&1").stdout
+
+
+@thorough_only
+def test_each_cluster_has_its_own_top_users():
+    with Office(Cast("flurmdbd")) as office:
+        for words in ("cluster other", "account physics,biology", "user alice,bob account=physics,biology"):
+            office.does(f"sacctmgr -i add {words}")
+        office.does("sacctmgr -i add account optics; sacctmgr -i add user alice account=optics")
+        office.does("for each in testc other; do python -m tests.accounting.past 24.11 $each; done")
+        office.does("sacctmgr -i rollup 2024-01-30 2024-02-03")
+        for words in (
+            "-a user top topcount=2",
+            "-M other,testc -T cpu,mem user top topcount=1 group",
+            "-a cluster UserUtilizationByAccount",
+            "-a cluster UserUtilizationByWckey",
+            "-M other cluster utilization clusters=testc",
+        ):
+            assert office.does(f"flurm sreport {words} {SPAN}") == office.does(f"sreport {words} {SPAN}"), words
+        by_key = office.does(f"flurm sreport -nP cluster UserUtilizationByWckey {SPAN} wckeys=blue format=login,wckey")
+        assert by_key == "bob|*blue\n"  # as from a slurmdbd 26.05: what ran under it by default belongs to a key
+
+
+@thorough_only
+def test_a_resource_without_a_cluster_is_not_listed_with_clusters_and_can_be_given_one(office):
+    look = "list resource withclusters format=name,cluster"
+    office.does("sacctmgr -i add resource lone count=2 type=license")
+    try:
+        assert office.does(f"sacctmgr -nP {look}") == office.does(f"flurm sacctmgr -nP {look}") == ""
+        for sacctmgr in ("sacctmgr", "flurm sacctmgr"):
+            office.does(f"{sacctmgr} -i add resource lone cluster=testc percentallowed=50")
+            assert office.does(f"sacctmgr -nP {look}") == "lone|testc\n"
+            office.does("sacctmgr -i delete resource lone cluster=testc")
+    finally:
+        office.does("sacctmgr -i delete resource lone")

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from typing import Any
 
 import sqlalchemy as sa
+from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import having
@@ -16,6 +17,7 @@ from flurm.accounting.registry.draft import Draft, among
 from flurm.core.records.registry import Tres
 from protocol import messages as wire
 from protocol.dbd_constants import AssocCondFlag
+from protocol.versions import Version
 
 __all__ = ["of_associations", "of_clusters", "of_wckeys"]
 
@@ -108,6 +110,8 @@ def of_wckeys(cond: wire.DbWckeyCond, draft: Draft, connection: sa.Connection) -
     for cluster, uid, name, kind, seconds in _sums(connection, where) if cond.with_usage else ():
         if uid == draft.uid or not draft.hides("usage"):
             used[cluster, uid, name].append(wire.DbAccounting(int(seconds), _tres(draft, kind), period_start=start_s))
+    if cond.name_list and draft.version >= Version.V26_05:  # a key's name means its use as a default too
+        cond = replace(cond, name_list=[*cond.name_list, *(f"*{each}" for each in cond.name_list)])
     found = [shown.Shown(registry).wckey(row) for row in wckeys.chosen(cond, draft, others)]
     for each in found:
         each.accounting_list = used.get((each.cluster, each.uid, each.name))

@@ -66,15 +66,11 @@ def chosen(wanted: str, columns: Iterable[Column], by_name: Iterable[Column] = (
     usual, found = {each.title: each for each in columns}, list[Column]()
     known = usual | {each.title: each for each in by_name}
     for name, _, width in (each.partition("%") for each in parts(wanted)):
-        if name.lower() == "all":
-            found += usual.values()
-        else:
-            if not re.fullmatch("([+-]?[0-9]+)?", width):
-                raise ValueError(
-                    f'Invalid width of {name}: "{width}"; expected a number, as in {name}%20 or {name}%-20'
-                )
-            column = named(_title_for(name, known, others), known, "field requested")
-            found.append(column._replace(width=max(-9999, min(int(width), 9999))) if width else column)
+        if not re.fullmatch("([+-]?[0-9]+)?", width):
+            raise ValueError(f'Invalid width of {name}: "{width}"; expected a number, as in {name}%20 or {name}%-20')
+        is_all = name.lower() == "all"
+        meant = usual.values() if is_all else [named(_title_for(name, known, others), known, "field requested")]
+        found += (each._replace(width=max(-9999, min(int(width), 9999))) if width else each for each in meant)
     return found
 
 

@@ -61,7 +61,8 @@ _LISTS = (
     "constraints", "group", "associations", "reason", "flags",
 )  # fmt: skip
 _NONE_IF_EMPTY = ("user", "accounts", "partition", "name", "qos", "nodelist", "clusters", "group", "flags")
-"""With one of these empty, as by a variable that is not set, Slurm finds no job; other empty filters it passes over."""
+"""With one of these empty, as by a variable that is not set, Slurm finds no job. Empty constraints mean the jobs that
+have none; other empty filters it passes over."""
 _WHOLE = {"yes": JobCondFlag.WHOLE_HETJOB, "no": JobCondFlag.NO_WHOLE_HETJOB}
 _OWN_START = {"jobs", "state", "endtime"}
 """Without these, jobs are shown since midnight."""
@@ -172,7 +173,7 @@ def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
     return wire.DbJobCond(
         acct_list=parts(options.get("accounts")),
         cluster_list=None if "allclusters" in options or {"all", "-1"} & {*names} else names,
-        constraint_list=parts(options.get("constraints")),
+        constraint_list=parts(options.get("constraints")) or [""] * ("constraints" in options),
         flags=sum(its for name, its in _FLAGS.items() if name in options) ^ JobCondFlag.NO_TRUNC | whole,
         db_flags=sum({_scheduler(each) for each in parts(options.get("flags"))}) or DbJobFlag.NOTSET,
         jobname_list=parts(options.get("name")),

@@ -19,7 +19,16 @@ from flurm.client.accounting.measured import MEASURED, SPEEDS, disks
 from flurm.client.accounting.table import Column
 from flurm.core.records.bits import bits_of
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
-from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, TaskDistribution
+from protocol.constants import (
+    BATCH_STEP,
+    EXTERN_STEP,
+    INFINITE,
+    INTERACTIVE_STEP,
+    JOB_STATE_END,
+    NO_VAL,
+    JobStateFlag,
+    TaskDistribution,
+)
 from protocol.credential import sluid_text
 from protocol.dbd_constants import DbJobFlag
 from protocol.job_ids import part_text
@@ -42,6 +51,9 @@ FLAGS = {
     DbJobFlag.SUBMIT: "SchedSubmit", DbJobFlag.SCHED: "SchedMain", DbJobFlag.BACKFILL: "SchedBackfill",
     DbJobFlag.START_R: "StartRecieved",  # Slurm's spelling, which programs look for
 }  # fmt: skip
+
+_KEPT_FLAGS = JobStateFlag.REQUEUE, JobStateFlag.RESIZING, JobStateFlag.REVOKED
+"""Those with which a run can end."""
 
 
 class Line(NamedTuple):
@@ -111,6 +123,8 @@ def state_named(word: str) -> int:
     """Raises ValueError."""
     if (state := states.job_state_named(word)) is None:
         raise ValueError(f"Unrecognized job state value: {word}")
+    if state >= JOB_STATE_END and state not in _KEPT_FLAGS:
+        raise ValueError(f"the state {word} is not kept in the history: squeue shows the jobs that are in it")
     return int(state)
 
 

@@ -46,7 +46,8 @@ class Question:
         tres = options.get("tres") or os.environ.get("SREPORT_TRES") or ""
         self.names_tres = bool(tres)
         self.kinds = [*asked.tres] if tres.lower() == "all" else _kinds(parts(tres or "cpu"), asked)
-        names = parts(self.said.get("clusters") or options.get("clusters") or os.environ.get("SREPORT_CLUSTER"))
+        names = parts(options.get("clusters")) + parts(self.said.get("clusters"))
+        names = names or parts(os.environ.get("SREPORT_CLUSTER"))
         is_all = "all_clusters" in self.said or "all_clusters" in options or names == ["all"]
         self.federation = None if names or is_all else federation
         if self.federation is not None:

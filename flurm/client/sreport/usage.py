@@ -6,6 +6,8 @@ import contextlib
 import pwd
 from collections import defaultdict
 from functools import cache, cached_property
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 from flurm.bridge.times import full_span
@@ -75,8 +77,9 @@ class Usage:
         return self._most_first(rows)
 
     def top(self) -> list[Row]:
-        """The first of `by_user`."""
-        return self.by_user()[: self._question.count("topcount", 10) * len(self._kinds)]
+        """Each cluster's first of `by_user`."""
+        most = self._question.count("topcount", 10) * len(self._kinds)
+        return [row for _, its in groupby(self.by_user(), itemgetter("Cluster")) for row in [*its][:most]]
 
     def by_user_and_wckey(self) -> list[Row]:
         """Who has used most comes first."""
@@ -134,10 +137,11 @@ class Usage:
         }  # fmt: skip
 
     def _most_first(self, rows: list[Row]) -> list[Row]:
-        """A user's lines for several TRES stay together, in the order of the first."""
+        """Cluster by cluster. A user's lines for several TRES stay together, in the order of the first."""
         step = len(self._kinds)
         users = [rows[first : first + step] for first in range(0, len(rows), step)]
-        return [row for its in sorted(users, key=lambda its: (-its[0]["Used"].seconds, its[0]["Login"])) for row in its]
+        users.sort(key=lambda its: (its[0]["Cluster"], -its[0]["Used"].seconds, its[0]["Login"]))
+        return [row for its in users for row in its]
 
     def _of_tres(self, cluster: str, kind: int) -> Row:
         size = self._size(cluster, kind)

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from flurm.bridge.users import uid_of
 from flurm.client import clusters, name_lists, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import parts
@@ -52,7 +53,7 @@ COLUMNS = (
     Column("NormUsage", 11, lambda row: _fraction(row.usage_norm)),
     Column("EffectvUsage", 13, lambda row: _fraction(row.usage_efctv)),
     Column("FairShare", 10, lambda row: _fraction(row.fs_factor) if row.user or row.fs_factor else None),
-    Column("LevelFS", 10, lambda row: _fraction(row.level_fs)),
+    Column("LevelFS", 10, lambda row: None if row.shares_raw == AS_PARENT else _fraction(row.level_fs)),
     Column("ID", 6, lambda row: row.assoc_id),
 )
 
@@ -91,8 +92,13 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     return _show(options, controller())
 
 
+def _is_uid(word: str) -> bool:
+    return word.isdecimal() and len(word) < 10 and uid_of(word) == int(word)
+
+
 def _show(options: dict[str, str | None], controller: Controller) -> int:
-    users = parts(options.get("users")) or (None if "all" in options else [texts.user_name(os.getuid())])
+    named = [texts.user_name(int(each)) if _is_uid(each) else each for each in parts(options.get("users"))]
+    users = named or (None if "all" in options else [texts.user_name(os.getuid())])
     if options.keys() & {"json", "yaml"}:
         from flurm.client.documents import Printer
 
