@@ -55,7 +55,6 @@ def sent(line):
         "scontrol delete reservation r1 r2",
         "scontrol delete nodename=n1 n2",
         "scontrol delete partition a b",
-        "scontrol create partition=a",
         "scontrol update jobname=a name=b",
         "scontrol -u '' update jobid=7 comment=x",
         "scrontab -u '' -r",
@@ -98,6 +97,15 @@ def test_a_partition_is_created_and_deleted():
     assert (
         sent("scontrol delete PartitionName=new") == sent("scontrol delete partition new") == [PartitionDelete("new")]
     )
+
+
+def test_a_name_is_enough_to_create_a_partition():
+    assert sent("scontrol create PartitionName=new") == [PartitionUpdate(name="new")]
+
+
+def test_a_name_is_not_enough_to_change_a_partition():
+    with pytest.raises(CommandError, match="No changes specified"):
+        sent("scontrol update PartitionName=new")
 
 
 def test_an_update_is_asked_for_as_the_user_of_uid():

@@ -39,9 +39,7 @@ def create(words: list[str], controller: Callable[[], Controller]) -> int:
     words = _named_first(words)
     if words and _PARTITION.is_meant(words[0].partition("=")[0]):
         named, *pairs = pairs_of(words)
-        if not pairs:
-            raise CommandError("scontrol: error: No parameters specified")
-        made_of = partition_change(named, pairs)
+        made_of = partition_change(named, pairs) if pairs else PartitionUpdate(name=named.value)
         return simple(controller(), MessageType.REQUEST_CREATE_PARTITION, made_of, "Error creating the partition")
     if words and _RESERVATION.is_meant(words[0].partition("=")[0]):
         wish = reservations.change(pairs_of(words if "=" in words[0] else words[1:]))
