@@ -87,6 +87,13 @@ def test_a_range_of_nodes_may_begin_at_0():
     assert len(submitted(Site(nodes=4), min_nodes=0, max_nodes=2).node_names) == 2
 
 
-def test_no_node_at_all_is_refused():
-    answer = Site(nodes=4).ask(M.REQUEST_SUBMIT_BATCH_JOB, description(min_nodes=0))
+def test_tasks_decide_the_nodes_where_an_empty_list_has_counted_none():
+    """`sbatch -w "" -n3`, as 26.05 takes it."""
+    job = submitted(Site(nodes=4), min_nodes=0, max_nodes=0, req_nodes="", num_tasks=3, min_cpus=3)
+    assert job.allocation.held.cpus == 3
+
+
+@pytest.mark.parametrize("more", [{}, {"ntasks_per_node": 2}, {"ntasks_per_node": 2, "num_tasks": 0}])
+def test_no_node_at_all_is_refused(more):
+    answer = Site(nodes=4).ask(M.REQUEST_SUBMIT_BATCH_JOB, description(min_nodes=0, **more))
     assert answer.code is Refusal.INVALID_NODE_COUNT

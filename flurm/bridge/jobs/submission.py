@@ -161,6 +161,8 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         return refusal
     fields.setdefault("requeue", context.config.job_requeue)
     fields |= _node_count(fields)
+    if fields.get("min_nodes") == 0:
+        return Rejected(Refusal.INVALID_NODE_COUNT)
     fields |= _task_count(fields)
     if fields.get("mail_type"):
         fields["mail_user"] = mail_address(fields.get("mail_user"), owner.uid, context)
@@ -222,7 +224,10 @@ def _kill_invalid_dependency(flags: int) -> bool | None:
 
 
 def _node_count(fields: dict[str, object]) -> dict[str, object]:
-    """sbatch counts the nodes that a job names; REST and other programs leave that to the controller."""
+    """sbatch counts the nodes that a job names; REST and other programs leave that to the controller. Where
+    it has counted none, as for `-w "$UNSET"`, the job's tasks decide."""
+    if fields.get("min_nodes") == 0 and fields.get("num_tasks"):
+        return {"min_nodes": 1}
     if "min_nodes" in fields or not fields.get("required_nodes"):
         return {}
     named, most = len(set(expand(str(fields["required_nodes"])))), fields.get("max_nodes")
