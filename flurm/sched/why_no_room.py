@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.places import devices
-from flurm.core.places.asks import valid_asks_of
+from flurm.core.places.asks import Ask, valid_asks_of
 from flurm.core.places.switching import reaches
 from flurm.core.places.tenancy import WITH_ITS_USER
 from flurm.core.places.wanted import takes_whole_nodes
@@ -58,9 +58,18 @@ def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list
         needs += " where there is some memory left"
     for ask in valid_asks_of(spec):
         total = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
-        idle = sum(devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes)
-        needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({idle} idle), {needs}"
+        needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({_idle_devices(ask, nodes)}), {needs}"
     return needs
+
+
+def _idle_devices(ask: Ask, nodes: list[Node]) -> str:
+    """How many there are, and what keeps the job from them."""
+    counts = [devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes]
+    usable = [count for count, node in zip(counts, nodes, strict=True) if _idle_cpus(node)]
+    said = f"{sum(counts)} idle"
+    said += f", {sum(usable)} of them beside idle CPUs" if sum(usable) < sum(counts) else ""
+    most = max(usable, default=0)
+    return f"{said}, at most {most} on a node" if most < ask.on_a_node(1) <= sum(usable) else said
 
 
 def _scarce_memory(spec: JobSpec, cpus: int, memory_mib: int, nodes: list[Node]) -> str:

@@ -11,6 +11,7 @@ from flurm.core.apply import apply
 from flurm.core.jobs.dependencies import parse
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Reason
+from flurm.core.records.gres import Device
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, SharedResource
 from flurm.observer.application import _job
@@ -19,6 +20,7 @@ from flurm.sched.replay import Replay
 from flurm.sched.why import why
 from tests.buffers.site import Depot
 from tests.federation.league import INACTIVE, League
+from tests.resources.gpu_site import FACTS
 from tests.scheduling.site import Site, spec_of
 
 SHORT = "PartitionName=short Nodes=n1 MaxTime=15"
@@ -45,6 +47,24 @@ def test_a_job_that_waits_beside_enough_idle_cpus_is_told_what_else_it_lacks(ask
     site = Site()
     site.run(2, min_nodes=2, memory_per_node_mib=800)
     assert f"waits for {said};" in site.why(site.run(**asked))
+
+
+@pytest.mark.parametrize(
+    ("cpus", "cards", "asked", "said"),
+    [
+        (2, (0, 2), 1, "1 gres/gpu (2 idle, 0 of them beside idle CPUs)"),
+        (1, (1, 1), 2, "2 gres/gpu (2 idle, at most 1 on a node)"),
+        (1, (2, 2), 1, "1 gres/gpu (0 idle)"),
+    ],
+)
+def test_a_job_that_waits_beside_enough_idle_cards_is_told_why_they_do_not_do(cpus, cards, asked, said):
+    site = Site("GresTypes=gpu", "NodeName=g[1-2] CPUs=2 RealMemory=1000 Gres=gpu:2")
+    facts, found = FACTS.with_(cpus=2, real_memory_mib=1000), (Device("gpu", 0), Device("gpu", 1))
+    for name in ("g1", "g2"):
+        site.do(c.RegisterNode(name, facts, (), found=found, now_s=site.now_s))
+    site.run(cpus, required_nodes="g1", tres_per_node=f"gres/gpu:{cards[0]}")
+    site.run(required_nodes="g2", tres_per_node=f"gres/gpu:{cards[1]}")
+    assert f"waits for {said}, 1 CPU" in site.why(site.run(tres_per_node=f"gres/gpu:{asked}"))
 
 
 def test_idle_cpus_are_told_to_be_reserved_and_a_job_in_a_reservation_is_told_of_its_own():
