@@ -159,9 +159,13 @@ def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:
     if not isinstance(command, str | list | tuple):
         advice = "; functions are run by flurm.map and flurm.Executor" if callable(command) else ""
         raise TypeError(f"a command is a text, a path or a list of words, not {command!r}{advice}")
-    words = [command] if isinstance(command, str) else [_text("command", each) for each in command]
+    words = [command] if isinstance(command, str) else [_word(each) for each in command]
     if not words or not words[0].strip():
         raise ValueError("the command is empty")
     if path := submitting.unheeded_lines(words):
         log.warning("the #SBATCH lines of %s do not count here: flurm.submit(Path(%r)) goes by them", path, path)
     return submitting.script_of(words, is_line=isinstance(command, str))
+
+
+def _word(value: object) -> str:
+    return str(value) if isinstance(value, float) else _text("command", value)

@@ -17,7 +17,7 @@ import pytest
 
 import flurm
 from flurm.api.handle import submitted
-from flurm.api.options import described, given
+from flurm.api.options import _script, described, given
 from flurm.api.records import job_infos, node_info
 from flurm.bridge.times import parse_moment
 from flurm.calls.line import Broken, Line
@@ -66,6 +66,10 @@ def test_keywords_are_options_as_they_would_be_typed():
         "cpus_per_task": "2", "time": "61", "begin": "uts1927843200", "hold": None, "deadline": "now+120",
         "exclusive": None, "no_requeue": None, "nodelist": "a,b", "array": "0-4:2", "chdir": "/x y",
     }  # fmt: skip
+
+
+def test_an_argument_may_be_a_fraction():
+    assert _script(["train", "--rate", 0.01, "--epochs", 3]).text.endswith("train --rate 0.01 --epochs 3\n")
 
 
 def test_the_two_passes_of_an_hour_that_comes_twice_are_told_apart():
