@@ -88,6 +88,8 @@ def submitted(words: Sequence[str], controller: Controller, *, may_be_array: boo
         raise click.UsageError("an array has no single output: use `flurm submit`, then `flurm wait` and `flurm logs`")
     if path := submitting.unheeded_lines(command):
         say(f"the #SBATCH lines of {path} do not count here: `flurm sbatch {path}` goes by them")
+    if command[1:] and " " in command[0] and not os.path.exists(command[0]):  # noqa: PTH110 it may be too long
+        say(f"{command[0]!r} is taken for a program's name, since words follow it: options go before it")
     job_id, said = submitting.submit(job, controller, say)
     for each in said:
         say(each)

@@ -17,9 +17,15 @@ from protocol.messages import JobInfo
 
 __all__ = ["is_range", "narrowed", "target_of", "tasks_of"]
 
+_CUT_OFF = re.compile(r"([0-9]+)_\[[^]%]*(?:\.\.\.\])?")
+"""As squeue prints a long list: Slurm's just stops, also within a number."""
+
 
 def target_of(name: str) -> Target:
     """Raises Refused."""
+    if cut := _CUT_OFF.fullmatch(name):
+        advice = f"its list of tasks is cut off; {cut[1]} names the whole array"
+        raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name!r}: {advice}")
     target = parse_target(name)
     if target is None or not re.fullmatch(JOB_ID, str(target.job_id)):
         expected = "expected one such as 12, 12_3, 12_[3-5] or 12+0"

@@ -1,5 +1,7 @@
 """`flurm run`, `submit`, `queue`, `show`, `logs`, `wait` and `cancel`, where nodes have disks of their own."""
 
+import shlex
+
 import pytest
 
 from tests.slurm.flurm_cluster import PROGRAMS, FlurmCluster
@@ -53,6 +55,30 @@ def test_a_step_is_killed_when_the_reader_of_its_output_leaves(site):
 def test_srun_in_an_overcommitted_task_may_overcommit_too(site):
     inner = "sh -c '[ $SLURM_PROCID != 0 ] || flurm srun echo a'"
     assert site.does(f"flurm srun -N1 -O -n40 {inner}", timeout_s=40) == "a\n" * 40
+
+
+@thorough_only
+def test_sattach_joins_the_step_of_a_task_or_of_a_part(site):
+    step = "sh -c 'echo in $SLURM_ARRAY_TASK_ID$SLURM_JOB_NAME; touch up$SLURM_ARRAY_TASK_ID; sleep 60'"
+    array = batch(site, f"-a 0-1 -J a --wrap {shlex.quote(f'srun {step}')}")
+    parts = batch(site, f"-J b : -J b --wrap {shlex.quote(f'srun --het-group=1 {step}')}")
+    site.until("[ -e /mnt/alice/up0 -a -e /mnt/alice/up1 -a -e /mnt/alice/up ]")
+    for name, said in {f"{array}_0.0": "in 0a\n", f"{array}_1.0": "in 1a\n", f"{parts}+1.0": "in b\n"}.items():
+        assert site.tries(f"timeout 2 flurm sattach {name}").stdout == said
+    assert "Invalid job id" in site.tries(f"flurm sattach {array}_2.0").stderr
+
+
+@thorough_only
+def test_a_list_of_tasks_that_squeue_has_cut_off_is_not_taken_for_all(site):
+    job = batch(site, "-H -a 1,3,8,11,15,19,22,27,33,38,41,47,52 --wrap true")
+    done = site.tries(f"timeout 5 flurm wait $(squeue -h -j {job} -o %i)")
+    assert done.exit == 1 and f"cut off; {job} names the whole array" in done.stderr
+
+
+@thorough_only
+def test_options_behind_a_line_for_the_shell_are_not_lost_in_silence(site):
+    assert "options go before it" in site.tries("flurm submit -H 'python train.py' --gpus 1").stderr
+    assert site.tries("touch 'my tool'; flurm submit -H './my tool' --gpus 1").stderr == ""
 
 
 def test_an_array_is_waited_for_whole_and_read_by_task(site):

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import signal
 import time
 from collections.abc import Callable
 
+from flurm.client import federation
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused, with_exit_variables
 from flurm.client.options import flag, parse, takes
@@ -15,7 +17,7 @@ from flurm.client.sbatch.request import Options
 from flurm.client.steps import ends, terminal
 from flurm.client.steps.asking import number
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import step_named
+from flurm.client.steps.names import selected, step_id
 from flurm.client.steps.nodes import Nodes
 from flurm.client.steps.streams import Broken, End, Streams, Unwritable, feed
 from flurm.client.steps.voice import Voice
@@ -50,11 +52,11 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     options = dict(given)
     voice = Voice("sattach", "quiet" in options, "verbose" in options)
     voice.tell_options(options)
-    step = step_named(operands[0]) if len(operands) == 1 else None
-    if step is None or step.step_id == NO_VAL:
-        raise voice.failure("expected one step, as JOB.STEP")
+    named = _named(operands, voice)
     try:
-        layout = controller().fetch(wire.StepLayout, MessageType.REQUEST_STEP_LAYOUT, step)
+        job_id, there = federation.runs(named, controller())
+        step = step_id(job_id, named.step_id.step_id, named.step_id.step_het_comp)
+        layout = there.fetch(wire.StepLayout, MessageType.REQUEST_STEP_LAYOUT, step)
     except Refused as error:
         raise voice.failure(f"Could not get job step info: {error}") from error
     if "layout" in options:
@@ -65,7 +67,16 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if sum(0 in tasks for tasks in layout.tids) > 1:
         raise voice.failure(f"this step has several parts: name one, as {operands[0]}+0")
     with terminal.raw("pty" in options):
-        return _Attached(step, layout, options, controller(), voice).follow()
+        return _Attached(step, layout, options, there, voice).follow()
+
+
+def _named(operands: list[str], voice: Voice) -> wire.SelectedStep:
+    """The step, also of a task or a part: `12_3.0`, `12+1.0`."""
+    with contextlib.suppress(ValueError):
+        (named,) = map(selected, operands)
+        if named.step_id.step_id != NO_VAL:
+            return named
+    raise voice.failure("expected one step, as JOB.STEP")
 
 
 class _Attached:
