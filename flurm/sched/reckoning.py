@@ -34,9 +34,8 @@ def due(cluster: Cluster, now_s: int, dampening: int = 1, in_charge_s: int = 0) 
     basis = f"{cluster.shape_version} {cluster.registry.version} {cluster.partitions_changed_s} {dampening}"
     is_time = abs(now_s - (last.reckoned_s or cluster.configured_s)) >= rules.period_s
     has_bills = cluster.accounting.keeper != "nobody" and (cluster.usage or cluster.qos_usage or cluster.active)
-    if cluster.machine_version < 2 or not (
-        (is_time or basis != last.basis) if rules.weights else is_time and has_bills
-    ):
+    is_due = (is_time or basis != last.basis) if rules.weights else is_time and has_bills
+    if cluster.machine_version < 2 or not (is_due or _is_reset_now(cluster, now_s)):
         return []
     left = _left(cluster, now_s)
     billed = usage.up_to_date(cluster, now_s, left).with_(ranking=Ranking(now_s))
@@ -59,7 +58,7 @@ def _left(cluster: Cluster, now_s: int) -> float:
     """The part of all usage that is remembered."""
     rules, since_s = cluster.scheduling.priorities, cluster.ranking.reckoned_s or now_s
     if (
-        _is_configured_since(cluster, since_s)
+        _is_reset_now(cluster, now_s)
         if rules.reset == "now"
         else period_of(rules.reset, now_s) > period_of(rules.reset, since_s)
     ):
@@ -67,10 +66,13 @@ def _left(cluster: Cluster, now_s: int) -> float:
     return float(0.5 ** (max(0, now_s - since_s) / rules.half_life_s)) if rules.half_life_s else 1.0
 
 
-def _is_configured_since(cluster: Cluster, reckoned_s: int) -> bool:
-    """Within one second, the shape that the last reckoning was based on tells which came first."""
-    if cluster.configured_s != reckoned_s:
-        return cluster.configured_s > reckoned_s
+def _is_reset_now(cluster: Cluster, now_s: int) -> bool:
+    """Whether PriorityUsageResetPeriod=NOW was read since the last reckoning. Within one second, the shape that it was
+    based on tells which came first."""
+    if cluster.scheduling.priorities.reset != "now":
+        return False
+    if cluster.configured_s != cluster.ranking.reckoned_s:
+        return cluster.ranking.reckoned_s < cluster.configured_s <= now_s
     return not cluster.ranking.basis.startswith(f"{cluster.shape_version} ")
 
 

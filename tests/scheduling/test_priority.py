@@ -8,6 +8,7 @@ from flurm.bridge.shares import assoc_mgr_info
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.jobs.targets import ArrayRequest, Target
+from flurm.core.policy import usage
 from flurm.core.records.registry import BILLING, Association, Tres
 from flurm.sched import reckoning
 from flurm.sched.policies import Backfill
@@ -132,6 +133,19 @@ def test_usage_is_reset_once_however_soon_after_a_reckoning_that_is_asked_for(af
     site.wait(0)
     site.wait(120)
     assert site.cluster.usage[5][BILLING] == pytest.approx(480, abs=4)
+
+
+@pytest.mark.parametrize("priorities", [AGEING, ("PriorityType=priority/multifactor",)])
+@pytest.mark.parametrize("after_s", [10, 130])
+def test_usage_is_reset_now_though_the_line_is_taken_out_again_at_once(priorities, after_s):
+    lines = *priorities, "PriorityDecayHalfLife=0"
+    site = full(*lines)
+    site.wait(after_s)
+    for reset in ("NOW", "NONE"):
+        config = config_of(*lines, f"PriorityUsageResetPeriod={reset}")
+        site.do(configure.command(config, now_s=site.now_s, keep_changes=False))
+        site.wait(1)
+    assert usage.up_to_date(site.cluster, site.now_s).usage[5][BILLING] <= 8
 
 
 def test_a_new_leader_goes_on_in_the_middle_of_a_reckoning(monkeypatch):
