@@ -400,6 +400,17 @@ def test_the_audit_trail_has_lists_as_they_are_typed(ledger):
     assert deed.details == "start_s=2000 duration_s=60 flags=MAINT,DAILY nodes=n1 users=ann"
 
 
+def test_the_audit_trail_names_whose_usage_was_reset(ledger):
+    ledger.add("lab", "ann")
+    registry = ledger.registry()
+    lab, ann = (each.id for each in sorted(registry.associations.values(), key=lambda a: a.id) if each.account == "lab")
+    ledger.do(c.SetUsage(0, (lab, ann), now_s=ledger.now_s))
+    ledger.do(c.SetUsage(0, qos={registry.qos["normal"].id: 60.0}, now_s=ledger.now_s))
+    with ledger.books.current().reading() as connection:
+        found = [(d.target, d.details) for name in ("lab", "normal") for d in deeds(connection, 0, None, name, 9)]
+    assert found == [("lab,lab/ann", "RawUsage=0"), ("normal", "QOS RawUsage=60")]
+
+
 def test_every_command_in_somebodys_name_has_its_line_in_the_audit_trail():
     assert {each for each in get_args(c.AnyCommand) if hasattr(each, "user_id")} - ACTIONS.keys() == {c.CreateStep}
 

@@ -10,6 +10,7 @@ from flurm.core import commands as c
 from flurm.core.effects import CrontabSet, Rejected, Reply, Results
 from flurm.core.records.encoding import plain
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import Registry
 from flurm.core.watching import Change
 
 __all__ = ["ACTIONS", "of"]
@@ -39,6 +40,8 @@ def of(change: Change) -> Iterator[Report]:
         return
     if isinstance(command, c.Configure):
         uid, target, details = command.settings.slurm_user_id, command.settings.cluster_name, ""
+    elif isinstance(command, c.SetUsage):
+        uid, (target, details) = command.user_id, _usage(command, change.before.registry)
     else:
         named = (getattr(command, name, None) for name in _TARGETS)
         uid, target = command.user_id, ".".join(_name(each) for each in named if each is not None)
@@ -46,6 +49,16 @@ def of(change: Change) -> Iterator[Report]:
         details = _pairs({name: value for name, value in plain(command).items() if name not in told})
     outcome = _outcome(change.outcome.reply)
     yield Own.DEED, Deed(command.now_s, uid, command.origin, _action(command), target, details[:MOST_DETAILS], outcome)
+
+
+def _usage(command: c.SetUsage, registry: Registry) -> tuple[str, str]:
+    """Whose usage is set, and to what: the command has only ids."""
+    places = {each.id: "/".join(filter(None, (each.account, each.user))) for each in registry.associations.values()}
+    kinds = {each.id: each.name for each in registry.qos.values()}
+    names = [*(places.get(i, i) for i in command.associations), *(kinds.get(i, i) for i in command.qos)]
+    values = ["RawUsage=0"] if command.associations else []
+    values += [f"QOS RawUsage={seconds:.0f}" for seconds in command.qos.values()]
+    return _name(tuple(names)), " ".join(dict.fromkeys(values))
 
 
 def _holds_or_releases(command: Any) -> bool:
