@@ -1,6 +1,7 @@
 """`flurm sacctmgr dump` and `load`, at the desk of a ledger and beside Slurm's sacctmgr."""
 
 import codecs
+import errno
 import re
 from pathlib import Path
 from types import SimpleNamespace
@@ -69,6 +70,19 @@ def admin(ledger, tmp_path, monkeypatch):
 def test_a_name_with_an_apostrophe_is_the_same_after_a_dump(admin):
     admin.load("""Cluster - cluster\nParent - arts\nUser - "o'hara"\nAccount - pop:Description='"new" art'\n""")
     assert admin.load(admin.dump(), "clean") == ""
+
+
+@pytest.mark.parametrize("old", [b"last year", None])
+def test_a_dump_that_finds_no_room_leaves_what_was_there(admin, monkeypatch, old):
+    def write_little(path, data, write=Path.write_bytes):
+        if write(path, data[:99]) < len(data):
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    admin.path.write_bytes(old) if old else admin.path.unlink()
+    monkeypatch.setattr(Path, "write_bytes", write_little)
+    with pytest.raises(ValueError, match="No space left"):
+        admin.dump()
+    assert (admin.path.read_bytes() if admin.path.exists() else None) == old
 
 
 def test_what_was_loaded_is_dumped_and_changes_nothing_when_it_comes_again(admin):

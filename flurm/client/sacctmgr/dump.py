@@ -6,6 +6,7 @@ import os
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from flurm.client import texts
@@ -47,11 +48,27 @@ def dump(words: list[str], asked: Accounts, slurm_user: str) -> None:
         raise ValueError(f"there is no cluster '{cluster}'")
     path, text = given.get("file", f"./{cluster}.cfg"), "\n".join([*_HEAD, *_lines(cluster, kept, asked), ""])
     try:
-        Path(path).write_bytes(os.fsencode(text))
+        _write(Path(path), os.fsencode(text))
     except OSError as error:
         raise ValueError(f"cannot write {path}: {error.strerror}") from error
     if "file" not in given:
         print(f" Written to {path}", file=sys.stderr)
+
+
+def _write(path: Path, data: bytes) -> None:
+    """In place, so that a link, a device or another's file stays what it is. A piece of a dump could be loaded like a
+    whole one: where the disk is full, what was there is put back into the room that it had."""
+    is_new = not os.path.lexists(path)
+    old = path.read_bytes() if path.is_file() and os.access(path, os.R_OK) else None
+    try:
+        path.write_bytes(data)
+    except OSError:
+        with suppress(OSError):
+            if is_new:
+                path.unlink()
+            elif old is not None:
+                path.write_bytes(old)
+        raise
 
 
 def _lines(cluster: str, kept: Kept, asked: Accounts) -> Iterator[str]:
