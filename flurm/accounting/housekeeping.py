@@ -113,6 +113,8 @@ def load(request: wire.DbArchive, desk: Desk) -> str:
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM loads its own archives, and runs nobody's SQL")
     try:
         purge.load(desk.keeper.books.current(), Path(as_given(request.archive_file)))
-    except (OSError, ValueError) as error:
+    except OSError as error:
+        raise TurnedDown(Errno.SLURM_ERROR, f"cannot read {request.archive_file}: {error.strerror}") from error
+    except ValueError as error:
         raise TurnedDown(Errno.SLURM_ERROR, str(error)) from error
     return _DONE

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from pathlib import Path
 
 import click
@@ -36,5 +37,10 @@ def command(
 def _shown(lines: list[dict[str, object]]) -> str:
     """What users have typed is in there."""
     order = ("time", "user", "origin", "action", "target", "outcome", "details")
-    named = (line | {"user": line["user"] or line["uid"]} for line in lines)
+    named = (line | {"user": line["user"] or line["uid"], "time": _local(str(line["time"]))} for line in lines)
     return columns([{name: visible(" ".join(str(line[name]).split())) for name in order} for line in named])
+
+
+def _local(stamp: str) -> str:
+    """In the zone in which --since is read, which need not be the controller's."""
+    return f"{datetime.fromisoformat(stamp).astimezone():%Y-%m-%dT%H:%M:%S}"

@@ -33,6 +33,7 @@ class Accounting:
         with keeper.books.current().reading() as connection:
             found = [msgspec.structs.asdict(each) for each in deeds(connection, since_s, uid, target, last)]
         return [
-            {"time": datetime.fromtimestamp(each.pop("time")).isoformat(), "user": user_name(each["uid"])} | each
+            {"time": datetime.fromtimestamp(each.pop("time")).astimezone().isoformat(), "user": user_name(each["uid"])}
+            | each
             for each in found
         ]

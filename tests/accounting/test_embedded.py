@@ -2,6 +2,7 @@
 
 import json
 import re
+from datetime import datetime
 
 import pytest
 
@@ -66,6 +67,20 @@ def test_who_has_cancelled_a_job_stands_in_the_audit_trail_and_its_end_in_the_fi
     assert f"JobId={job} UserId=bob(1002) GroupId=bob(1002) Name=two_lines JobS" in office.read(
         "/mnt/cluster/completed"
     )
+
+
+@thorough_only
+def test_the_audit_trail_is_shown_in_the_zone_of_who_asks(office):
+    office.does("scontrol reconfigure")
+    shown = office.does(f"TZ=EAST-14 flurm audit {ITS} --last 1").splitlines()[1].split()[0]
+    (line,) = json.loads(office.does(f"flurm audit {ITS} --last 1 --json"))
+    assert datetime.fromisoformat(f"{shown}+14:00") == datetime.fromisoformat(line["time"])
+
+
+@thorough_only
+def test_an_archive_that_is_missing_is_told_in_words(office):
+    said = office.tries("flurm sacctmgr -i archive load /mnt/none.gz").stderr
+    assert "cannot read /mnt/none.gz: No such file or directory" in said
 
 
 @thorough_only
