@@ -18,6 +18,7 @@ from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
 from flurm.core.policy.tally import Excess, Need, alone
 from flurm.core.policy.terms import terms_of
+from flurm.core.records.awaiting import SINGLETON
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job, JobSpec
@@ -130,7 +131,8 @@ def _not_in_the_queue(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if job.dependencies:
         awaited = f"for other jobs: {dependencies.describe(job.dependencies)}"
         if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
-            return f"waits {awaited}"
+            rule = "; jobs of one user and one name run one after the other" * (SINGLETON in awaited)
+            return f"waits {awaited}{rule}"
         return (
             f"waits in vain {awaited}; cancel it, or let it go with `scontrol update job={_to_type(job)} dependency=`"
         )

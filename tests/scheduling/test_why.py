@@ -147,6 +147,13 @@ def test_the_owner_is_not_told_to_release_what_an_administrator_holds():
     assert site.why(job) == "Job 1 is held by the admin: `scontrol release 1` by an operator lets it go."
 
 
+def test_a_singleton_is_told_what_that_means():
+    site = Site()
+    site.run()
+    job = site.do(c.SubmitJob(spec_of(), dependencies=parse("singleton"), now_s=site.now_s)).job_id
+    assert site.why(job).endswith("singleton(unfulfilled); jobs of one user and one name run one after the other.")
+
+
 def test_who_waits_in_vain_is_told_the_ways_out():
     site = Site()
     first = site.run()
