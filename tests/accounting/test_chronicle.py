@@ -15,11 +15,13 @@ from flurm.core import snapshot
 from flurm.core.effects import JobEnded
 from flurm.core.jobs import accounts
 from flurm.core.jobs.targets import Target, parse_target
-from flurm.core.records.enums import JobState, Reason, Refusal
+from flurm.core.records.enums import JobState, PartitionState, Reason, Refusal
+from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.reservations import Wish
 from flurm.core.records.steps import StepSpec, id_of
+from flurm.core.records.triggers import Trigger
 from flurm.core.records.used import Gauge, Used
 from flurm.core.watching import watched
 from flurm.sched.admission import admitted
@@ -397,7 +399,7 @@ def test_the_audit_trail_has_lists_as_they_are_typed(ledger):
     ledger.do(c.Reserve(0, "work", wish, True, now_s=ledger.now_s))
     with ledger.books.current().reading() as connection:
         (deed,) = deeds(connection, 0, None, "work", 9)
-    assert deed.details == "start_s=2000 duration_s=60 flags=MAINT,DAILY nodes=n1 users=ann"
+    assert deed.details == "start=1970-01-01T00:33:20Z duration_s=60 flags=MAINT,DAILY nodes=n1 users=ann"
 
 
 def test_the_audit_trail_names_whose_usage_was_reset(ledger):
@@ -409,6 +411,42 @@ def test_the_audit_trail_names_whose_usage_was_reset(ledger):
     with ledger.books.current().reading() as connection:
         found = [(d.target, d.details) for name in ("lab", "normal") for d in deeds(connection, 0, None, name, 9)]
     assert found == [("lab,lab/ann", "RawUsage=0"), ("normal", "QOS RawUsage=60")]
+
+
+NAMELESS = Wish(2000, duration_s=60, utc_offset_s=3600, nodes="n1", lists={"users": ("ann",)}, uids={"ann": ANN})
+
+
+@pytest.mark.parametrize(
+    ("command", "target", "details"),
+    [
+        (
+            c.Reserve(0, "", NAMELESS, True, now_s=0),
+            "ann_1",
+            "start=1970-01-01T00:33:20Z duration_s=60 nodes=n1 users=ann",
+        ),
+        (c.CreatePartition(0, Partition("new", "n1", max_time_min=60), now_s=0), "new", "nodes=n1 max_time_min=60"),
+        (
+            c.UpdatePartition(0, "p", PartitionState.DOWN, {"max_nodes": UNLIMITED}, now_s=0),
+            "p",
+            "state=DOWN max_nodes=UNLIMITED",
+        ),
+        (
+            c.SetTrigger(0, Trigger(0, 2, 2, "/bin/true", 0, "n1"), now_s=0),
+            "n1",
+            "resource=NODE kind=DOWN program=/bin/true",
+        ),
+        (c.ClearTriggers(0, id=3, now_s=0), "trigger 3", ""),
+        (c.ClearTriggers(0, owner=0, now_s=0), "root", ""),
+        (c.SetCrontab(0, 0, now_s=0), "root", "entries=0"),
+        (c.KeepPowered(0, "nodes", ("n1", "n2"), now_s=0), "n1,n2", "what=nodes"),
+        (c.Ordered(0, "Show", {"key": "SuspendExcParts", "text": "all"}, now_s=0), "SuspendExcParts", "value=all"),
+        (c.Ordered(0, "SetDebugFlags", {"plus": 6, "minus": 0}, now_s=0), "SetDebugFlags", "plus=STEPS,TRIGGERS"),
+    ],
+)
+def test_the_audit_trail_has_targets_and_values_in_words(ledger, command, target, details):
+    ledger.do(structs.replace(command, now_s=ledger.now_s))
+    with ledger.books.current().reading() as connection:
+        assert [(d.target, d.details) for d in deeds(connection, 0, None, target, 9)] == [(target, details)]
 
 
 def test_every_command_in_somebodys_name_has_its_line_in_the_audit_trail():

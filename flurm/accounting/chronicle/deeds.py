@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
+from enum import IntFlag
 from typing import Any
 
 from flurm.accounting.reports import Deed, Own, Report
+from flurm.bridge.users import user_name
 from flurm.core import commands as c
-from flurm.core.effects import CrontabSet, Rejected, Reply, Results
+from flurm.core.effects import CrontabSet, Rejected, Reply, Reserved, Results
 from flurm.core.records.encoding import plain
+from flurm.core.records.enums import PartitionState
+from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Registry
+from flurm.core.records.triggers import TriggerKind, TriggerResource
 from flurm.core.watching import Change
+from protocol.constants import DebugFlag
 
 __all__ = ["ACTIONS", "of"]
 
@@ -28,8 +35,9 @@ ACTIONS: dict[type, str] = {
 }  # fmt: skip
 _TARGETS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", "text", "entries", "blobs", "strict", *_TARGETS}
-_UNSAID = {"uids", "is_new", "is_his"}
+_UNSAID = {"uids", "is_new", "is_his", "utc_offset_s", "node_mask"}
 """What the controller has added to a command, at any depth."""
+_MOMENTS = {"begin_s", "deadline_s", "start_s", "end_s", "made_s", "expires_s"}
 MOST_DETAILS = 1000
 
 
@@ -43,12 +51,54 @@ def of(change: Change) -> Iterator[Report]:
     elif isinstance(command, c.SetUsage):
         uid, (target, details) = command.user_id, _usage(command, change.before.registry)
     else:
-        named = (getattr(command, name, None) for name in _TARGETS)
-        uid, target = command.user_id, ".".join(_name(each) for each in named if each is not None)
-        told = _NO_DETAILS | {"priority"} if _holds_or_releases(command) else _NO_DETAILS
-        details = _pairs({name: value for name, value in plain(command).items() if name not in told})
+        target, values = _in_words(command, change.outcome.reply)
+        uid, details = command.user_id, _pairs(values)
     outcome = _outcome(change.outcome.reply)
     yield Own.DEED, Deed(command.now_s, uid, command.origin, _action(command), target, details[:MOST_DETAILS], outcome)
+
+
+def _in_words(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
+    """What a command is about, and what it says of that."""
+    named = (getattr(command, name, None) for name in _TARGETS)
+    target = ".".join(_name(each) for each in named if each is not None)
+    told = _NO_DETAILS | {"priority"} if _holds_or_releases(command) else _NO_DETAILS
+    values = {name: value for name, value in plain(command).items() if name not in told}
+    match command:
+        case c.Reserve() if isinstance(reply, Reserved):
+            target = reply.name
+        case c.CreatePartition(partition=Partition() as new):
+            values = {name: each for name, each in plain(new).items() if name != "name"}
+            values |= {"state": PartitionState(new.state).name} if "state" in values else {}
+        case c.UpdatePartition() if command.state is not None:
+            values["state"] = PartitionState(command.state).name
+        case c.SetTrigger(trigger=trigger):
+            resource = next((each.name for each in TriggerResource if each == trigger.resource), trigger.resource)
+            given = {name: each for name, each in plain(trigger).items() if name not in (*_NO_DETAILS, "resource_id")}
+            return trigger.resource_id or "", given | {"resource": resource, "kind": _flags(TriggerKind, trigger.kind)}
+        case c.ClearTriggers():
+            named_by = (
+                command.id and f"trigger {command.id}",
+                command.job_id,
+                command.owner is not None and _user(command.owner),
+            )
+            return _name(tuple(filter(None, named_by))), {}
+        case c.SetCrontab():
+            return _user(command.owner), {"entries": len(command.entries)}
+        case c.KeepPowered():
+            return _name(command.words), {"what": command.what}
+        case c.Ordered(name="Show", details={"key": key, "text": text}):
+            return str(key), {"value": text}
+        case c.Ordered(name="SetDebugFlags"):
+            values = {name: _flags(DebugFlag, bits) for name, bits in values.get("details", {}).items() if bits}
+    return target, values
+
+
+def _user(uid: int) -> str:
+    return user_name(uid) or f"uid {uid}"
+
+
+def _flags(kind: type[IntFlag], bits: int) -> str:
+    return _name(tuple(each for each in kind if each & bits)) or str(bits)
 
 
 def _usage(command: c.SetUsage, registry: Registry) -> tuple[str, str]:
@@ -80,7 +130,13 @@ def _name(thing: Any) -> str:
 
 def _pairs(values: dict[str, Any]) -> str:
     said = {name: each for name, each in values.items() if name not in _UNSAID}
-    return " ".join(_pairs(each) if isinstance(each, dict) else f"{name}={_name(each)}" for name, each in said.items())
+    return " ".join(_pairs(each) if isinstance(each, dict) else _pair(name, each) for name, each in said.items())
+
+
+def _pair(name: str, value: Any) -> str:
+    if name in _MOMENTS and value and 0 < value < UNLIMITED:
+        return f"{name.removesuffix('_s')}={datetime.fromtimestamp(value, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    return f"{name}={'UNLIMITED' if value == UNLIMITED else _name(value)}"
 
 
 def _outcome(reply: Reply) -> str:
