@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from pathlib import Path
 
 import click
 
-from flurm.cli.common import columns, read_config, show_result
+from flurm.cli.common import columns, in_own_zone, read_config, show_result
 from flurm.cli.main import config_option
 from flurm.client.accounting.asking import moment, uid_of
 from flurm.console.visible import visible
@@ -37,10 +36,5 @@ def command(
 def _shown(lines: list[dict[str, object]]) -> str:
     """What users have typed is in there."""
     order = ("time", "user", "origin", "action", "target", "outcome", "details")
-    named = (line | {"user": line["user"] or line["uid"], "time": _local(str(line["time"]))} for line in lines)
+    named = (line | {"user": line["user"] or line["uid"], "time": in_own_zone(str(line["time"]))} for line in lines)
     return columns([{name: visible(" ".join(str(line[name]).split())) for name in order} for line in named])
-
-
-def _local(stamp: str) -> str:
-    """In the zone in which --since is read, which need not be the controller's."""
-    return f"{datetime.fromisoformat(stamp).astimezone():%Y-%m-%dT%H:%M:%S}"

@@ -9,6 +9,7 @@ import os
 import pwd
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,8 @@ from flurm.config.nearby import (
 from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
 from flurm.raft.records import Configuration
+from flurm.storage.errors import StorageError
+from flurm.storage.files import write_atomically
 
 CONTROLLER_LOG = "flurm.log"
 """Where `flurm start` has the controller print, in log_dir."""
@@ -254,21 +257,45 @@ def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options:
 
 
 def show_result(
-    config: Config, source: str, as_json: bool, *, timeout_s: float = 10.0, show: Callable[[Any], str] | None = None
+    config: Config,
+    source: str,
+    as_json: bool,
+    *,
+    timeout_s: float = 10.0,
+    show: Callable[[Any], str] | None = None,
+    is_typed: bool = False,
 ) -> None:
     """Print what an expression gives, by `show` where people read it. Raises ClickException (exit status 1) where it
-    fails."""
+    fails. `is_typed`: the expression is the user's own."""
     answer = evaluate(config, source, timeout_s=timeout_s, json=as_json or show is not None)
     if answer.get("printed"):
         click.echo(answer["printed"], nl=False)
-    if answer["error"]:
-        raise click.ClickException(answer["error"])
+    if error := answer["error"]:
+        if not is_typed and error.startswith(("NameError", "AttributeError")):
+            error = f"the controller cannot do this, and may run an older release: see `flurm versions` ({error})"
+        raise click.ClickException(error)
     if as_json:
         click.echo(json.dumps(answer["value"], indent=2))
     elif show is not None:
         click.echo(show(answer["value"]))
     elif answer["text"]:
         click.echo(answer["text"])
+
+
+def in_own_zone(stamp: str, layout: str = "%Y-%m-%dT%H:%M:%S") -> str:
+    """A time that the controller has told, by the clocks here. One without an offset, or a word, stays as it is."""
+    try:
+        return datetime.fromisoformat(stamp).astimezone().strftime(layout)
+    except ValueError:
+        return stamp
+
+
+def write_whole(path: Path, text: str) -> None:
+    """Write a file that all may read, or leave what was there. Raises ClickException."""
+    try:
+        write_atomically(path.resolve(), [text.encode()], 0o666, sync_name=False)
+    except StorageError as error:
+        raise click.ClickException(str(error)) from error
 
 
 def columns(rows: Sequence[Mapping[str, object]]) -> str:

@@ -27,4 +27,4 @@ def command(config_path: Path | None, as_json: bool, timeout_s: float, expressio
 
     `flurm eval 'help()'` lists what can be called. Exit status 1 where it fails.
     """
-    show_result(read_config(config_path), expression, as_json, timeout_s=timeout_s)
+    show_result(read_config(config_path), expression, as_json, timeout_s=timeout_s, is_typed=True)

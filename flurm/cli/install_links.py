@@ -65,7 +65,7 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
             _write(directory / name, _launcher(program, module))
             click.echo(f"{directory / name}")
     except OSError as error:
-        raise click.ClickException(f"cannot write {error.filename}: {error.strerror}") from error
+        raise click.ClickException(f"cannot write {error.filename or directory}: {error.strerror}") from error
     _check(libexec, daemons)
 
 

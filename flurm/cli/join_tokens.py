@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import in_own_zone, read_config, show_result
 from flurm.cli.main import config_option
 from flurm.console.show import text
 
@@ -47,9 +47,7 @@ def create(config_path: Path | None, ttl: int, uses: int) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_tokens(config_path: Path | None, as_json: bool) -> None:
     """List tokens that still count, and who has joined with them."""
-    show_result(
-        read_config(config_path), "join_tokens.list()", as_json, show=lambda rows: text(rows) if rows else _NONE
-    )
+    show_result(read_config(config_path), "join_tokens.list()", as_json, show=_shown)
 
 
 @command.command("revoke")
@@ -58,3 +56,9 @@ def list_tokens(config_path: Path | None, as_json: bool) -> None:
 def revoke(config_path: Path | None, token: str) -> None:
     """Let nobody join with TOKEN (its id in the list) any more. Nodes that have joined have the key, and stay."""
     show_result(read_config(config_path), f"join_tokens.revoke({token!r})", False)
+
+
+def _shown(rows: list[dict[str, str]]) -> str:
+    for row in rows:
+        row["expires"] = in_own_zone(row["expires"] + row.pop("zone", ""), "%Y-%m-%d %H:%M:%S")
+    return text(rows) if rows else _NONE

@@ -11,6 +11,7 @@ import click
 
 from flurm import __version__
 from flurm.cli.catalogue import Entry, entry_of
+from flurm.cli.common import write_whole
 
 _ENVIRONMENT = {
     "FLURM_CONF": "The flurm.toml to go by, in place of /etc/flurm/flurm.toml.",
@@ -31,7 +32,7 @@ def command(directory: Path | None) -> None:
     top = entry_of()
     entries = [top, *map(entry_of, top.commands)]
     for entry in entries:
-        (section / f"{_name(entry)}.1").write_text("\n".join(_page(entry)) + "\n", encoding="ascii")
+        write_whole(section / f"{_name(entry)}.1", "\n".join(_page(entry)) + "\n")
     click.echo(f"{len(entries)} pages in {section}")
 
 

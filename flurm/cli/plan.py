@@ -7,8 +7,10 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import columns, read_config, show_result
+from flurm.cli.common import columns, in_own_zone, read_config, show_result
 from flurm.cli.main import config_option
+
+_LAYOUT = "%Y-%m-%d %H:%M"
 
 
 @click.command("plan")
@@ -24,11 +26,13 @@ def command(config_path: Path | None, days: int, as_json: bool) -> None:
 
 
 def _for_people(found: dict[str, Any]) -> str:
-    lines = [columns(found["rows"]) or "Nothing is planned."]
+    rows = [row | {name: in_own_zone(row[name], _LAYOUT) for name in ("start", "end")} for row in found["rows"]]
+    until = in_own_zone(found["until"], _LAYOUT)
+    lines = [columns(rows) or "Nothing is planned."]
     if found["is_cut"]:
-        lines.append(f"There was no time to look beyond {found['until']}.")
+        lines.append(f"There was no time to look beyond {until}.")
     if too_late := found.get("too_late"):  # an older controller does not tell
         lines.append(f"Too late for their deadlines: {', '.join(too_late)}")
     if found["waiting"]:
-        lines.append(f"Still waiting at {found['until']}: {found['waiting']}")
+        lines.append(f"Still waiting at {until}: {found['waiting']}")
     return "\n".join(lines)

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import in_own_zone, read_config, show_result
 from flurm.cli.main import config_option
+from flurm.console.show import text
 
 
 @click.command(name="versions")
@@ -15,4 +16,10 @@ from flurm.cli.main import config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(config_path: Path | None, as_json: bool) -> None:
     """Show which release runs, which ran before it, and which lie ready."""
-    show_result(read_config(config_path), "versions()", as_json)
+    show_result(read_config(config_path), "versions()", as_json, show=_shown)
+
+
+def _shown(rows: list[dict[str, str]]) -> str:
+    for row in rows:
+        row["since"] = in_own_zone(row["since"] + row.pop("zone", ""))
+    return text(rows)

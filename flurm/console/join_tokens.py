@@ -66,6 +66,7 @@ class JoinTokens:
             {
                 "token": each.id,
                 "expires": time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(each.expires_s)),
+                "zone": time.strftime("%z", time.localtime(each.expires_s)),
                 "uses_left": each.uses,
                 "joined": ",".join(each.joined),
             }

@@ -53,6 +53,7 @@ class Releases:
                 "version": each.version,
                 "state": "runs" if number == 0 else "before",
                 "since": time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(each.since_s)),
+                "zone": time.strftime("%z", time.localtime(each.since_s)),
                 "from": str(each.directory or (at_the_start if each.version == installed else "as it was installed")),
             }
             for number, each in enumerate(self._upgrader.generations)
@@ -60,7 +61,13 @@ class Releases:
         known = {row["version"] for row in rows}
         if installed is not None and installed not in known:
             rows.append(
-                {"version": installed, "state": "installed", "since": "", "from": "a restart of the daemon runs this"}
+                {
+                    "version": installed,
+                    "state": "installed",
+                    "since": "",
+                    "zone": "",
+                    "from": "a restart of the daemon runs this",
+                }
             )
         for path in sorted(self._home.glob("*/release.toml")):
             try:
@@ -68,7 +75,7 @@ class Releases:
             except CodeError:
                 version = path.parent.name + " (not whole)"
             if version not in known:
-                rows.append({"version": version, "state": "ready", "since": "", "from": str(path.parent)})
+                rows.append({"version": version, "state": "ready", "since": "", "zone": "", "from": str(path.parent)})
         return rows
 
     def plan(self, where: str) -> list[dict[str, Any]]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
+from datetime import datetime
+from itertools import takewhile
 
 from flurm.bridge.users import groups_of
 from flurm.core.jobs.arrays import shown_id
@@ -11,10 +13,10 @@ from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job
+from flurm.sched.calendars import windows
 from flurm.sched.policies import Policy
 from flurm.sched.replay import NO_END_S, Replay, end_of
 from flurm.sched.timeline import is_endless
-from flurm.sched.why import on_the_wall
 
 MOST_WORK_S = 10.0
 """The controller has other things to do."""
@@ -39,22 +41,25 @@ def timetable(
         for job in jobs
     ]
     for each in (each.at(now_s) for each in cluster.reservations.values()):
-        moment_s = now_s
-        while (window := each.window(moment_s)) and window[0] < until_s:
+        for window in takewhile(lambda window: window[0] < until_s, windows(each, now_s)):
             rows.append(
                 (*window, "reserved", each.name, ",".join(each.users + each.groups + each.accounts), each.nodes)
             )
-            moment_s = window[1]
     shown = [
-        {"start": on_the_wall(start_s), "end": _NO_ENDS.get(end_s) or on_the_wall(end_s), "job": job,
+        {"start": _stamp(start_s), "end": _NO_ENDS.get(end_s) or _stamp(end_s), "job": job,
          "name": name, "user": user, "nodes": compress(nodes)}
         for start_s, end_s, job, name, user, nodes in sorted(rows)
     ]  # fmt: skip
     waiting = sum(not replay.cluster.jobs[each].flags & JobFlag.REVOKED for each in replay.cluster.pending)
     too_late = [shown_id(job) for job in replay.too_late]
-    return {"rows": shown, "until": on_the_wall(until_s), "is_cut": is_cut, "waiting": waiting, "too_late": too_late}
+    return {"rows": shown, "until": _stamp(until_s), "is_cut": is_cut, "waiting": waiting, "too_late": too_late}
 
 
 def _end_s(job: Job) -> int:
     end_s = end_of(job)
     return _ENDLESS_S if end_s != NO_END_S and is_endless(job) else end_s
+
+
+def _stamp(moment_s: int) -> str:
+    """With its offset: the reader may be in another zone."""
+    return datetime.fromtimestamp(moment_s).astimezone().isoformat(" ", "minutes")

@@ -86,7 +86,12 @@ def make(directory: Path, name: str, version: str, packages: Iterable[str]) -> R
         "[modules]",
         *(f'"{module}" = "{digest}"' for module, digest in sorted(release.modules.items())),
     ]
-    (directory / MANIFEST).write_text("\n".join(lines) + "\n")
+    draft = directory / f".{MANIFEST}.new"
+    try:
+        draft.write_text("\n".join(lines) + "\n")
+        draft.replace(directory / MANIFEST)
+    finally:
+        draft.unlink(missing_ok=True)
     return release
 
 

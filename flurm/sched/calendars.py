@@ -14,7 +14,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.jobs import Job
-from flurm.core.records.reservations import Reservation
+from flurm.core.records.reservations import DAY_S, Reservation, Window
 from flurm.core.reservations.access import jobs_in
 from flurm.core.reservations.upkeep import tended
 
@@ -59,6 +59,17 @@ def _new_begin_s(cluster: Cluster, job: Job, when: Recurrence, now_s: int) -> in
 def utc_offset_s(moment_s: int) -> int:
     """How far clocks here are ahead at a moment."""
     return time.localtime(moment_s).tm_gmtoff
+
+
+def windows(known: Reservation, after_s: int) -> Iterator[Window]:
+    """Its times that are not over at a moment, as it will have them: at the same hour when the clocks have changed."""
+    while window := known.window(after_s):
+        known = known.with_(start_s=window[0], end_s=window[1], has_begun=known.has_begun and known.end_s > after_s)
+        if known.period_s >= DAY_S and not known.has_begun:
+            shift_s = known.utc_offset_s - (offset_s := _offset_at_start_s(known))
+            known = known.with_(start_s=known.start_s + shift_s, end_s=known.end_s + shift_s, utc_offset_s=offset_s)
+        yield known.start_s, known.end_s
+        after_s = known.end_s
 
 
 def _offset_at_start_s(known: Reservation) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import stat
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
@@ -51,6 +52,24 @@ def make_directory(path: Path) -> Path:
     except OSError as error:
         raise from_os_error("creating directory", path, error) from error
     return path
+
+
+def write_over(fd: int, data: bytes) -> None:
+    """Make ``data`` all that an open file holds; where there is no room for it, the file stays as it was. Raises
+    OSError."""
+    found = os.fstat(fd)
+    if not stat.S_ISREG(found.st_mode):
+        write_all(fd, data)
+        return
+    try:
+        os.lseek(fd, 0, os.SEEK_END)
+        write_all(fd, data[found.st_size :])  # what needs more room comes first
+    except OSError:
+        os.ftruncate(fd, found.st_size)
+        raise
+    os.lseek(fd, 0, os.SEEK_SET)
+    write_all(fd, data[: found.st_size])
+    os.ftruncate(fd, len(data))
 
 
 @contextlib.contextmanager

@@ -78,6 +78,16 @@ def test_the_audit_trail_is_shown_in_the_zone_of_who_asks(office):
 
 
 @thorough_only
+@pytest.mark.parametrize("command", ["versions", "plan"])
+def test_other_times_are_shown_in_the_zone_of_who_asks_too(office, command):
+    office.does("scontrol create reservation reservationname=z starttime=now+600 duration=5 nodecnt=1 users=root")
+    said = [office.does(f"TZ={zone} flurm {command} {ITS}") for zone in ("UTC0", "EAST-14")]
+    office.does("scontrol delete reservationname=z")
+    west, east = (datetime.fromisoformat(re.search(r"\d{4}-\d\d-\d\d.\d\d:\d\d", each)[0]) for each in said)
+    assert (east - west).total_seconds() == 14 * 3600
+
+
+@thorough_only
 def test_an_archive_that_is_missing_is_told_in_words(office):
     said = office.tries("flurm sacctmgr -i archive load /mnt/none.gz").stderr
     assert "cannot read /mnt/none.gz: No such file or directory" in said

@@ -144,3 +144,11 @@ def test_the_demonstration_stops_its_cluster_where_nobody_reads_on(place):
     done = subprocess.run(["sh", "-c", typed], capture_output=True, text=True, timeout=100, check=False)
     assert (done.stdout, done.stderr) == ("$ flurm start\n", "")
     assert flurm("status", config=place / ".demo" / "flurm.toml").returncode == FAILED
+
+
+@pytest.mark.parametrize(("words", "is_told"), [(["audit"], True), (["eval", "accounting"], False)])
+def test_a_controller_that_is_too_old_for_a_command_is_said_to_be(monkeypatch, capsys, words, is_told):
+    answer = {"error": "NameError: name 'accounting' is not defined"}
+    monkeypatch.setattr("flurm.cli.common.evaluate", lambda *_, **__: answer)
+    assert main(words) == FAILED
+    assert ("older release" in capsys.readouterr().err) == is_told

@@ -13,6 +13,7 @@ from flurm.core.jobs.dependencies import parse
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Switch
 from flurm.core.records.registry import CPU
+from flurm.core.records.reservations import Wish
 from flurm.simulation.workload.traces import NoTrace, Past, read
 from protocol import messages as wire
 from protocol.constants import MessageType
@@ -130,10 +131,34 @@ def test_the_timetable_knows_limits_and_reservations(zone):
     site = busy()
     site.run(2, user=BOB), site.run(1, 600), site.run(4, user=BOB)
     found = timetable(site.cluster, site.now_s, 7, ())
-    assert [(row["job"], row["start"][-5:]) for row in found["rows"]] == [
+    assert [(row["job"], row["start"][11:16]) for row in found["rows"]] == [
         ("1", "17:47"), ("2", "18:17"), ("reserved", "19:47"), ("3", "20:47"),
     ]  # fmt: skip
     assert found["waiting"] == 1
+
+
+@pytest.mark.parametrize(
+    ("start_s", "offset_s", "starts"),
+    [
+        (1932534000, 3600, ["03-29 08:00+01:00", "03-30 08:00+02:00", "03-31 08:00+02:00"]),
+        (1950674400, 7200, ["10-25 08:00+02:00", "10-26 08:00+01:00", "10-27 08:00+01:00"]),
+        (1932514200, 3600, ["03-29 02:30+01:00", "03-30 03:30+02:00", "03-31 02:30+02:00"]),
+    ],
+)
+def test_the_timetable_has_a_daily_reservation_at_its_hour_after_the_clocks_change(zone, start_s, offset_s, starts):
+    zone("CET-1CEST,M3.5.0,M10.5.0/3")
+    site = Site()
+    wish = Wish(
+        start_s,
+        duration_s=600,
+        utc_offset_s=offset_s,
+        flags=("DAILY",),
+        nodes="n1",
+        lists={"users": ("root",)},
+        uids={"root": 0},
+    )
+    site.do(c.Reserve(0, "daily", wish, True, now_s=site.now_s))
+    assert [row["start"][5:] for row in timetable(site.cluster, start_s - 7200, 3, ())["rows"]] == starts
 
 
 def test_the_timetable_goes_straight_to_a_begin_time_and_to_the_end_of_what_is_waited_for():

@@ -66,7 +66,9 @@ def command(shell: str, install: bool, line: str | None) -> int:
     variable, usual, name = _PLACES[shell]
     file = Path(os.environ.get(variable) or Path.home() / usual) / name
     file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_text(_SCRIPTS[shell])
+    from flurm.cli.common import write_whole
+
+    write_whole(file, _SCRIPTS[shell])
     click.echo(f"wrote {file}")
     if shell == "bash":
         click.echo(f"without the package bash-completion, add to ~/.bashrc: source {file}")

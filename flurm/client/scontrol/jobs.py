@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import stat
 import sys
 import time
 from collections.abc import Callable
@@ -22,6 +21,7 @@ from flurm.client.shortened import Word
 from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
 from flurm.core.records.bits import bits_of
 from flurm.storage import trusted_paths
+from flurm.storage.files import write_over
 from protocol.constants import (
     ALLOC_SID_USER_HOLD,
     INFINITE,
@@ -338,10 +338,8 @@ def _write(words: list[str], controller: Controller) -> int:
 def _write_file(path: Path, data: bytes) -> None:
     """Write a file, through no link that somebody else has put there. Raises OSError."""
     handle = trusted_paths.open_file(path, os.O_WRONLY | os.O_CREAT, 0o666)
-    with os.fdopen(handle, "wb") as file:
-        if stat.S_ISREG(os.fstat(handle).st_mode):
-            file.truncate()
-        file.write(data)
+    with os.fdopen(handle, "wb"):
+        write_over(handle, data)
 
 
 JOB_COMMANDS: dict[str, tuple[int, Callable[[list[str], Controller], int]]] = {

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
 from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.records.jobs import Job
-from flurm.sched.calendars import utc_offset_s
+from flurm.sched.calendars import utc_offset_s, windows
 from flurm.sched.replay import NO_END_S, end_of
 from flurm.web.pages import rows
 from flurm.web.pages.queue import PAGE, name_filter
@@ -85,13 +86,10 @@ def _line(visit: Visit, job: Job, seen: set[str], until_s: int) -> Line:
 
 def _reserved(visit: Visit, until_s: int, seen: set[str]) -> Iterator[Line]:
     for each in visit.viewer.reservations(visit.context):
-        windows, moment_s = list[tuple[int, int]](), visit.context.now_s
-        while (window := each.window(moment_s)) and window[0] < until_s and len(windows) < MOST_WINDOWS:
-            windows.append(window)
-            moment_s = window[1]
-        if windows:
+        coming = takewhile(lambda window: window[0] < until_s, windows(each, visit.context.now_s))
+        if shown := list(islice(coming, MOST_WINDOWS)):
             whose, nodes = ",".join(each.users + each.groups + each.accounts), [n for n in each.nodes if n in seen]
-            yield Line("reserved", "/reservations", each.name, whose, compress(nodes), "kept", windows)
+            yield Line("reserved", "/reservations", each.name, whose, compress(nodes), "kept", shown)
 
 
 def _marks(now_s: int, until_s: int, step_s: int) -> Iterator[tuple[int, str]]:
