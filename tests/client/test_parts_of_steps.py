@@ -9,7 +9,7 @@ from flurm.client.sbatch.command import with_sizes_of_parts
 from flurm.client.sbatch.request import Script, describe
 from flurm.client.srun import files, mpi, parts, step, whole
 from flurm.client.steps import groups
-from flurm.client.steps.asking import described
+from flurm.client.steps.asking import described, number
 from flurm.client.steps.names import step_id
 from flurm.client.steps.voice import Voice
 from flurm.core.jobs import step_tasks
@@ -214,3 +214,26 @@ def test_tasks_are_not_told_two_numbers_of_cpus_in_a_job_of_a_newer_sbatch():
 def test_a_step_with_an_empty_list_of_resources_does_not_take_its_jobs(typed, sent):
     options = parts_of(f"{typed} a", PLAIN)[0].options
     assert step.request_for(described(options, "a", [], VOICE), PLAIN[0], options, VOICE).tres_per_node == sent
+
+
+@pytest.mark.parametrize(
+    ("typed", "name", "meant"),
+    [
+        ("--wait=", "wait", 0),
+        ("--relative=", "relative", 0),
+        ("--kill-on-bad-exit=", "kill_on_bad_exit", 1),
+        ("--immediate=", "immediate", 1),
+    ],
+)
+def test_a_number_left_empty_is_one_only_where_it_may_be_left_out(typed, name, meant):
+    assert number(parts_of(f"{typed} a", PLAIN)[0].options, name, VOICE) == meant
+
+
+def test_an_empty_job_id_is_not_that_of_the_first_job():
+    with pytest.raises(CommandError, match='Invalid numeric value "" for --jobid'):
+        parts.job_id_of({"jobid": ""}, None, VOICE)
+
+
+def test_a_place_among_the_nodes_of_no_job_is_refused_before_one_is_made():
+    with pytest.raises(CommandError, match="--relative is for an srun within a job"):
+        parts_of("--relative=1 -N2 a")

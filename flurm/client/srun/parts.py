@@ -66,6 +66,8 @@ def alone(written: list[Written], voice: Voice) -> list[Part]:
     """The parts of a step for which a job is made. Raises CommandError."""
     if any("het_group" in dict(each.given) for each in written):
         raise voice.failure("--het-group is for an srun within a heterogeneous job")
+    if any("relative" in dict(each.given) for each in written):
+        raise voice.failure("--relative is for an srun within a job")
     parts = [
         Part(in_force(each.given, before=[one.given for one in written[:place]]), each.command, os.environ, place)
         for place, each in enumerate(written)

@@ -18,6 +18,7 @@ from protocol.messages import JobDescription
 __all__ = ["described", "number", "options_with", "with_enough_tasks"]
 
 _OF_SCRIPTS = {"array", "batch", "error", "input", "kill_on_invalid_dep", "no_requeue", "output", "requeue"}
+_FOR_EMPTY = {"immediate": "1", "kill_on_bad_exit": "1", "jobid": ""}
 _OF_BOTH = (
     maybe("immediate", "I", variable="SBATCH_IMMEDIATE"),
     flag("quiet", "Q"),
@@ -38,11 +39,12 @@ def options_with(own: Iterable[Option], prefix: str) -> tuple[Option, ...]:
     return tuple(sorted({each.dest: each for each in (*renamed, *own)}.values()))
 
 
-def number(options: Options, name: str, voice: Voice, alone: int = 1) -> int | None:
-    """The count that an option gives, `alone` without an argument; None where it is not there. Raises CommandError."""
+def number(options: Options, name: str, voice: Voice) -> int | None:
+    """The count that an option gives; None where it is not there. An empty one is 0, as with Slurm, but 1 where it may
+    be left out, and no job's id. Raises CommandError."""
     if name not in options:
         return None
-    text = options[name] or str(alone)
+    text = options[name] or _FOR_EMPTY.get(name, "0")
     if not re.fullmatch(JOB_ID if name == "jobid" else "[0-9]{1,9}", text):
         raise voice.failure(f'Invalid numeric value "{text}" for --{name.replace("_", "-")}.')
     return int(text)
