@@ -1,5 +1,6 @@
 """What scripts that were written for Slurm's sbatch and srun count on."""
 
+import io
 import subprocess
 import sys
 
@@ -349,6 +350,14 @@ def test_an_empty_list_of_workers_is_not_taken_for_the_nodes_of_the_job(monkeypa
     monkeypatch.setenv("SLURM_JOB_NODELIST", "n[1-2]")
     assert scontrol.run(["show", what, ""], Listing) == 0
     assert not capsys.readouterr().out.strip()
+
+
+def test_a_script_that_asks_for_its_hosts_outside_of_a_job_is_told_that_it_has_none(monkeypatch, capsys):
+    for name in ("SLURM_JOB_NODELIST", "SLURM_NODELIST"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("sys.stdin", io.StringIO())
+    assert scontrol.run(["show", "hostnames"], Listing) == 0
+    assert capsys.readouterr() == ("", "scontrol: error: host list is empty\n")
 
 
 @thorough_only

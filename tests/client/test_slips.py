@@ -13,6 +13,7 @@ from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.scontrol import command as scontrol
 from flurm.client.scrontab import command as scrontab
 from flurm.client.sinfo import command as sinfo
+from flurm.client.squeue.chosen import Filter
 from flurm.client.sshare import command as sshare
 from flurm.client.steps.nodes import Nodes
 from flurm.client.strigger import command as strigger
@@ -137,6 +138,10 @@ def test_sacctmgr_reads_no_change_into_a_slip(line):
 def test_an_empty_filter_of_sacct_finds_what_slurms_finds(empty, found):
     history = SimpleNamespace(cluster="c", items=lambda *_: [DbJob(jobid=7, steps=[])])
     assert len(sacct._jobs({empty: ""}, history)) == found
+
+
+def test_an_empty_license_is_not_one_that_jobs_without_any_have():
+    assert Filter(licenses={""}).chosen([JobInfo(job_id=7, job_state=0)]) == []
 
 
 def test_the_account_root_is_not_emptied():

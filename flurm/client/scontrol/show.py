@@ -282,7 +282,9 @@ def _hosts_meant(which: str | None) -> str:
 def _from_stdin() -> str:
     if sys.stdin.isatty():
         raise CommandError("SLURM_NODELIST environment variable undefined and no host list given")
-    return ",".join(sys.stdin.read().split())
+    if not (names := sys.stdin.read().split()):
+        print("scontrol: error: host list is empty", file=sys.stderr)
+    return ",".join(names)
 
 
 def _hostlist(*, in_order: bool) -> Callable[[str | None], int]:

@@ -126,7 +126,7 @@ def _lowered(name: str | None) -> str | None:
 
 
 def _license_names(text: str | None) -> list[str]:
-    return [each.partition(":")[0] for each in (text or "").replace("|", ",").split(",")]
+    return [each.partition(":")[0] for each in (text or "").replace("|", ",").split(",") if each]
 
 
 def _picks_step(selector: JobSelector, step: StepInfo) -> bool:
