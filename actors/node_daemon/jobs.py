@@ -29,7 +29,7 @@ class Job(msgspec.Struct):
 
     uid: int
     leader: int = 0
-    """Of its heterogeneous job, as its srun has said."""
+    """Of its heterogeneous job, as its srun or the controller has said."""
     start_s: int = 0
     """When its latest run began, as the launches have said; 0: they have not, or an earlier daemon took them."""
     running: set[StepKey] = msgspec.field(default_factory=set)

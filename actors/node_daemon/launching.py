@@ -45,7 +45,9 @@ def launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
         system.env.displays.open(job_id, facts.uid, record)
     extern = _extern_step(credential, system)
     prolog = _prolog(facts, settings)
-    request = m.Prepare(job_id, facts.restart_count, facts.uid, prolog, allocated_s, extern, facts.start_s)
+    request = m.Prepare(
+        job_id, facts.restart_count, facts.uid, prolog, allocated_s, extern, facts.start_s, leader=facts.het_job_id
+    )
     if number := wanted.begin(request, job_id, exchange, system, CALL_TIMEOUT_S):
         system.env.displays.close(job_id)
     return code(number)

@@ -91,6 +91,8 @@ class Prepare(msgspec.Struct, frozen=True):
     start_s: int = 0
     """When the job's run began; 0 where the controller does not say."""
     until_s: float = math.inf
+    leader: int = 0
+    """Of its heterogeneous job."""
 
 
 class Terminate(msgspec.Struct, frozen=True):

@@ -105,7 +105,8 @@ def prepare(steps: Process, request: m.Prepare, state: State) -> int:
         return Errno.ESLURMD_CREDENTIAL_REVOKED
     if _has_ended(request.job_id, request.restart_count, request.start_s, state):
         return Errno.ESLURMD_CREDENTIAL_REVOKED
-    state.jobs.setdefault(request.job_id, Job(request.uid)).is_announced = True
+    job = state.jobs.setdefault(request.job_id, Job(request.uid))
+    job.is_announced, job.leader = True, request.leader or job.leader
     if has_prolog := _has_prolog(steps, request.job_id, state):
         state.around.prepare((request.job_id, request.restart_count), request.prolog, reported=True)
     if request.extern:  # without it the job runs all the same, and nobody logs in

@@ -99,8 +99,7 @@ class Steps(GenServer[NodeEnvironment]):
             case m.Prepare():
                 return Reply(step_starts.prepare(self, request, state), state)
             case m.PartOf(job_id, uid):
-                his = (own for own, job in state.jobs.items() if (job.leader, job.uid) == (job_id, uid))
-                return Reply(job_id if job_id in state.jobs else next(his, job_id), state)
+                return Reply(_part_here(job_id, uid, state), state)
             case m.ForPmi(job_id, step_id, data):
                 return Reply(state.launcher.for_pmi(job_id, data, of=lambda key: key.step_id == step_id), state)
             case m.EndStep(job_id, step_id, grace_s, why):
@@ -221,8 +220,9 @@ class Steps(GenServer[NodeEnvironment]):
         """A file that is sent to a job's /tmp goes to the one that the job sees."""
         order = json.loads(text)
         if "for_job" in order and (bases := self.system.env.settings.private_dirs):
+            job_id = _part_here(order["for_job"], order["uid"], state)
             try:
-                order["private"] = state.launcher.private_places(order["for_job"], order["uid"], order["gid"], bases)
+                order["private"] = state.launcher.private_places(job_id, order["uid"], order["gid"], bases)
             except OSError:
                 return False
         return state.launcher.hand_over(json.dumps(order), handles)
@@ -254,3 +254,9 @@ class Steps(GenServer[NodeEnvironment]):
 
     def _steps(self, state: State) -> list[StepKey]:
         return sorted(key for job in state.jobs.values() for key in (*job.running, *job.unacknowledged))
+
+
+def _part_here(job_id: int, uid: int, state: State) -> int:
+    """The job, or else the part of it that this user has on this node."""
+    his = (own for own, job in state.jobs.items() if (job.leader, job.uid) == (job_id, uid))
+    return job_id if job_id in state.jobs else next(his, job_id)

@@ -69,6 +69,18 @@ def test_sattach_joins_the_step_of_a_task_or_of_a_part(site):
 
 
 @thorough_only
+@pytest.mark.parametrize("sbcast", ["sbcast", "flurm sbcast"])
+def test_sbcast_reaches_all_parts_of_a_job_or_the_one_that_is_named(site, sbcast):
+    job = batch(site, "-w n1 : -w n2 --wrap 'touch up; sleep 60'")
+    site.until("[ -e up ]")
+    for suffix, nodes in {"": "n1 n2", "+0": "n1", "+1": "n2", ".batch": "n1"}.items():
+        site.does(f"{sbcast} -j {job}{suffix} /etc/hosts {LOCAL}/copy")
+        found = site.does(f"srun -N2 --mem=50 sh -c 'rm {LOCAL}/copy && hostname; true' | sort")
+        assert found.split() == nodes.split(), suffix
+    assert "Invalid job id" in site.tries(f"{sbcast} -j {job}+2 /etc/hosts {LOCAL}/copy").stderr
+
+
+@thorough_only
 def test_a_list_of_tasks_that_squeue_has_cut_off_is_not_taken_for_all(site):
     job = batch(site, "-H -a 1,3,8,11,15,19,22,27,33,38,41,47,52 --wrap true")
     done = site.tries(f"timeout 5 flurm wait $(squeue -h -j {job} -o %i)")

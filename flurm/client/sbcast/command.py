@@ -64,7 +64,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     return 0
 
 
-def _step(name: str, controller: Controller, voice: Voice) -> tuple[wire.StepId, Controller]:
+def _step(name: str, controller: Controller, voice: Voice) -> tuple[wire.SelectedStep, Controller]:
     """That of --jobid, and the cluster where it runs."""
     try:
         job_id, there = federation.runs(named := selected(name), controller)
@@ -72,26 +72,32 @@ def _step(name: str, controller: Controller, voice: Voice) -> tuple[wire.StepId,
         raise voice.failure(str(error)) from error
     except Refused as error:
         if error.passes and name.isdecimal():  # a copy waits for the controllers, and is sent on by them
-            return named.step_id, controller
+            return named, controller
         raise voice.failure(f"Slurm job {name} lookup error: {error}", 255) from error
-    return step_id(job_id, named.step_id.step_id, named.step_id.step_het_comp), there
+    step = step_id(job_id, named.step_id.step_id, named.step_id.step_het_comp)
+    # The id of the first part alone would mean all parts.
+    return wire.SelectedStep(step, NO_VAL, 0 if named.het_job_offset == 0 else NO_VAL), there
 
 
 class Copy:
     """Sends files to the nodes of a job or a step, so many bytes at a time. Raises CommandError."""
 
     def __init__(
-        self, step: wire.StepId, controller: Controller, voice: Voice, block: int = BLOCK, timeout_s: int = PATIENCE_S
+        self,
+        asked: wire.SelectedStep,
+        controller: Controller,
+        voice: Voice,
+        block: int = BLOCK,
+        timeout_s: int = PATIENCE_S,
     ) -> None:
         self._voice, self._block, self._timeout_s = voice, block, timeout_s
         try:
-            self._nodes = Nodes(controller, expand(confirm(step.job_id, controller, voice).node_list))
-            asked = wire.SelectedStep(step, NO_VAL, NO_VAL)
+            self._nodes = Nodes(controller, expand(confirm(asked.step_id.job_id, controller, voice).node_list))
             allowed = controller.fetch(
                 wire.JobSbcastCred, MessageType.REQUEST_JOB_SBCAST_CRED, asked, self._nodes.version
             )
         except Refused as error:
-            raise voice.failure(f"Slurm job {name_of(step)} lookup error: {error}", 255) from error
+            raise voice.failure(f"Slurm job {name_of(asked.step_id)} lookup error: {error}", 255) from error
         self._nodes.names, self._credential = expand(allowed.node_list), allowed.sbcast_cred
 
     def send(self, source: str, target: str, *, replaces: bool, keeps_times: bool) -> None:

@@ -22,7 +22,7 @@ from flurm.client.texts import user_name
 from flurm.config.cpu_binds import with_usual_binding
 from flurm.node.filenames import names_in
 from protocol import messages as wire
-from protocol.constants import MessageType, OpenMode
+from protocol.constants import NO_VAL, MessageType, OpenMode
 from protocol.credential import io_key
 from protocol.hostlist import expand
 
@@ -51,7 +51,8 @@ class Ready:
         if "bcast" in part.options:  # one that goes into a folder is named by each node
             given = part.options["bcast"] or ""
             target = given if given.startswith("/") else f"{job.work_dir}/{given}"
-            Copy(own, controller, voice).send(request.argv[0] or "", target, replaces=True, keeps_times=True)
+            copy = Copy(wire.SelectedStep(own, NO_VAL, NO_VAL), controller, voice)
+            copy.send(request.argv[0] or "", target, replaces=True, keeps_times=True)
             request.argv[0] = target
         names = names_in(own.job_id, own.step_id, user_name(os.getuid()), environment)
         appends = job.open_mode == OpenMode.APPEND or (config.job_file_append and not job.open_mode)
