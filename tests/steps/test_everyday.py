@@ -58,13 +58,18 @@ def test_srun_in_an_overcommitted_task_may_overcommit_too(site):
 
 
 @thorough_only
-def test_sattach_joins_the_step_of_a_task_or_of_a_part(site):
+def test_sattach_and_scontrol_find_the_step_of_a_task_or_of_a_part(site):
     step = "sh -c 'echo in $SLURM_ARRAY_TASK_ID$SLURM_JOB_NAME; touch up$SLURM_ARRAY_TASK_ID; sleep 60'"
     array = batch(site, f"-a 0-1 -J a --wrap {shlex.quote(f'srun {step}')}")
     parts = batch(site, f"-J b : -J b --wrap {shlex.quote(f'srun --het-group=1 {step}')}")
     site.until("[ -e /mnt/alice/up0 -a -e /mnt/alice/up1 -a -e /mnt/alice/up ]")
     for name, said in {f"{array}_0.0": "in 0a\n", f"{array}_1.0": "in 1a\n", f"{parts}+1.0": "in b\n"}.items():
         assert site.tries(f"timeout 2 flurm sattach {name}").stdout == said
+    for task in (f"{array}_0", f"{array}_1"):
+        for name, steps in {task: ["0", "batch"], f"{task}.0": ["0"]}.items():
+            shown = site.does(f"flurm scontrol -o show step {name}").splitlines()
+            assert sorted(line.split()[0] for line in shown) == [f"StepId={task}.{each}" for each in steps]
+    assert "State=RUNNING" in site.does(f"flurm scontrol show step {parts}+1.0")
     assert "Invalid job id" in site.tries(f"flurm sattach {array}_2.0").stderr
 
 

@@ -14,6 +14,7 @@ from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
+from flurm.client.job_names import own_id
 from flurm.client.nodes import address_of, load_nodes
 from flurm.client.preemption import give_clusters_mode
 from flurm.client.scontrol import local, reservations, show_buffers, show_features
@@ -149,11 +150,16 @@ def _step_number(selector: JobSelector | None) -> int:
 
 def _steps(which: str | None, settings: Settings, controller: Ask) -> int:
     selector = _selector(which)
-    job_id = selector.job_id if selector else NO_VAL
-    step_id = StepId(job_id=job_id, step_id=_step_number(selector), step_het_comp=NO_VAL)
+    step_id = StepId(job_id=NO_VAL, step_id=_step_number(selector), step_het_comp=NO_VAL)
     try:
+        if selector is not None:
+            step_id.job_id = own_id((which or "").partition(".")[0], controller())
         asked = StepInfoRequest(step_id=step_id, show_flags=_flags(settings))
         found = controller().fetch(StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, asked).job_steps
+        if selector is not None and selector.task_id is not None:  # the last task has the id of its array
+            found = [each for each in found if each.step_id.job_id == step_id.job_id]
+    except ValueError:
+        raise CommandError(f"Invalid step id {which}") from None
     except Refused as error:
         raise _failure("slurm_get_job_steps", error, settings) from error
     if not found:
