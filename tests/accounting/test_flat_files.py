@@ -2,6 +2,7 @@
 
 import codecs
 import errno
+import os
 import re
 from pathlib import Path
 from types import SimpleNamespace
@@ -74,12 +75,12 @@ def test_a_name_with_an_apostrophe_is_the_same_after_a_dump(admin):
 
 @pytest.mark.parametrize("old", [b"last year", None])
 def test_a_dump_that_finds_no_room_leaves_what_was_there(admin, monkeypatch, old):
-    def write_little(path, data, write=Path.write_bytes):
-        if write(path, data[:99]) < len(data):
+    def write_little(handle, data):
+        if os.write(handle, data[:99]) < len(data):
             raise OSError(errno.ENOSPC, "No space left on device")
 
     admin.path.write_bytes(old) if old else admin.path.unlink()
-    monkeypatch.setattr(Path, "write_bytes", write_little)
+    monkeypatch.setattr("flurm.storage.files.write_all", write_little)
     with pytest.raises(ValueError, match="No space left"):
         admin.dump()
     assert (admin.path.read_bytes() if admin.path.exists() else None) == old

@@ -6,7 +6,6 @@ import os
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 from flurm.client import texts
@@ -16,6 +15,7 @@ from flurm.client.sacctmgr.flat_file import text_of_line
 from flurm.client.sacctmgr.kept import Kept
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.registry import ROOT
+from flurm.storage.files import write_over
 from protocol import messages as wire
 
 __all__ = ["dump"]
@@ -56,19 +56,17 @@ def dump(words: list[str], asked: Accounts, slurm_user: str) -> None:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """In place, so that a link, a device or another's file stays what it is. A piece of a dump could be loaded like a
-    whole one: where the disk is full, what was there is put back into the room that it had."""
+    """Where the disk is full, what was there stays: a piece of a dump could be loaded like a whole one."""
     is_new = not os.path.lexists(path)
-    old = path.read_bytes() if path.is_file() and os.access(path, os.R_OK) else None
+    handle = os.open(path, os.O_WRONLY | os.O_CREAT, 0o666)
     try:
-        path.write_bytes(data)
+        write_over(handle, data)
     except OSError:
-        with suppress(OSError):
-            if is_new:
-                path.unlink()
-            elif old is not None:
-                path.write_bytes(old)
+        if is_new:
+            path.unlink()
         raise
+    finally:
+        os.close(handle)
 
 
 def _lines(cluster: str, kept: Kept, asked: Accounts) -> Iterator[str]:
