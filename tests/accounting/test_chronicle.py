@@ -495,6 +495,14 @@ def test_a_step_whose_failure_comes_after_the_end_of_the_script_is_in_the_jobs_e
     assert [(each.job_state, each.exit_code, each.derived_ec) for each in ends] == told
 
 
+def test_a_step_whose_nodes_have_yet_to_tell_has_no_code_that_slurmdbd_would_keep_as_the_highest(ledger):
+    job = ledger.start(user=ANN, digest="script")
+    ledger.do(c.CreateStep(ANN, job, StepSpec(), now_s=1000))
+    end = watched(ledger.cluster, c.BatchEnded(now_s=1001, job_id=job, node="n1", exit_status=3 << 8))
+    ends = [each for kind, each in reports_of(end, str.encode) if kind == Dbd.DBD_STEP_COMPLETE]
+    assert [(each.state, each.exit_code) for each in ends if each.step_id.step_id == 0] == [(JobState.CANCELLED, 0)]
+
+
 @pytest.mark.parametrize("is_requeued", [False, True])
 def test_nothing_ends_before_its_start_under_a_leader_that_is_behind(ledger, is_requeued):
     job = ledger.start(user=ANN, digest="script", requeue=True)

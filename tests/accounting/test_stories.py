@@ -1,11 +1,12 @@
 """Slurm's commands print under FLURM what they print under slurmdbd and slurmctld."""
 
+import shlex
 from itertools import combinations
 
 import pytest
 
 from tests.accounting import story
-from tests.accounting.office import Cast, why_not
+from tests.accounting.office import Cast, Office, why_not
 from tests.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only
 
@@ -54,6 +55,19 @@ def test_clients_get_what_real_slurm_gives(name, release, cast):
         pytest.skip(reason)
     with story.office_for(name, cast, release) as office:
         assert story.play(name, office) == story.golden(name, release).read_text()
+
+
+@thorough_only
+@pytest.mark.parametrize("release", ALL_RELEASES)
+def test_slurmdbd_has_the_code_of_a_step_that_ends_after_the_script(release):
+    if reason := why_not(release):
+        pytest.skip(reason)
+    task = 'trap "sleep 1; exit 2" TERM; touch up; sleep 20 & wait'
+    script = f"srun sh -c {shlex.quote(task)} & until [ -e up ]; do sleep 0.1; done; exit 3"
+    with Office(Cast("slurmdbd", "mariadb", "flurm", "slurmd"), release, ()) as office:
+        job = office.tries(f"sbatch --parsable --wrap {shlex.quote(script)}", "alice").stdout.strip()
+        office.until(f"sacct -nP -j {job}.0 -o exitcode | grep -qx 2:0")
+        assert office.does(f"sacct -nPX -j {job} -o exitcode,derivedexitcode").split() == ["3:0|2:0"]
 
 
 @thorough_only

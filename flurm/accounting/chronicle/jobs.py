@@ -115,7 +115,7 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
 
 
 def _end_once_more(was: Job, job: Job, change: Change) -> Iterator[Report]:
-    """A node may tell of a step that has failed only after the end of the script. slurmdbd derives no code itself."""
+    """A node may tell of a step that has failed only after the end of the script. slurmdbd 22.05 derives no code."""
     has_ended_by_itself = job.state in (JobState.COMPLETED, JobState.FAILED) and not (job.tie and job.tie.requeue)
     if has_ended_by_itself and job.derived_exit_status != was.derived_exit_status:
         yield _end(job.with_(end_s=max(job.end_s, job.queued_s)), job.state, change)

@@ -124,11 +124,13 @@ def _start(cluster: Cluster, job: Job, step: Step) -> Report:
 
 
 def _end(job: Job, step: Step, now_s: int, *, is_told: bool) -> Report:
-    queued_s = _record_of(job, step)
+    """The code "unknown" is not for a step whose nodes are still to tell: slurmdbd 24.11 would keep it for good as the
+    job's derived code, being the highest."""
+    queued_s, is_awaited = _record_of(job, step), any(each.id == step.id for each in job.ending_steps)
     return Dbd.DBD_STEP_COMPLETE, DbdStepComplete(
         db_index=index_of(job.id, queued_s),
         end_time=now_s,
-        exit_code=step.exit_status if is_told else step.exit_status or NO_VAL,
+        exit_code=step.exit_status if is_told or is_awaited else step.exit_status or NO_VAL,
         jobacct=measured.to_wire(step.used),
         job_submit_time=queued_s,
         req_uid=INFINITE if step.cancelled_by is None else step.cancelled_by,
