@@ -8,7 +8,6 @@ from enum import IntFlag
 from typing import Any
 
 from flurm.accounting.reports import Deed, Own, Report
-from flurm.bridge.users import user_name
 from flurm.core import commands as c
 from flurm.core.effects import CrontabSet, Rejected, Reply, Reserved, Results
 from flurm.core.records.encoding import plain
@@ -94,7 +93,8 @@ def _in_words(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
 
 
 def _user(uid: int) -> str:
-    return user_name(uid) or f"uid {uid}"
+    """Not by name: this runs while a command is applied, which must not wait for a name service."""
+    return f"uid {uid}"
 
 
 def _flags(kind: type[IntFlag], bits: int) -> str:
