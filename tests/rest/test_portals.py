@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from flurm.bridge.nodes import for_srun
 from flurm.rest.scene import Failure, Scene
 from flurm.rest.tables import filters, registry
 from flurm.rest.tables.descriptions import BATCH_JOB, DESCRIPTION, completed
@@ -176,10 +177,11 @@ def test_an_operators_job_that_is_not_held_does_not_pass_all_others(served):
     assert not served.job(not_held)["priority"]["infinite"]
 
 
-def test_steps_are_told_the_frequencies_of_their_job():
-    given = {"environment": ["A=1"], "cpu_frequency": "2400000", "account_gather_frequency": "task=10"}
-    told = completed(DESCRIPTION.read(given, scene())).environment
-    assert told == ["A=1", "SLURM_CPU_FREQ_REQ=2400000", "SLURM_ACCTG_FREQ=task=10"]
+@pytest.mark.parametrize("frequency", ["2400000", "Low-High:OnDemand", "Performance"])
+def test_steps_are_told_the_frequencies_of_their_job(served, frequency):
+    job_id = served.submit(hold=True, cpu_frequency=frequency, account_gather_frequency="task=10")
+    told = for_srun.variables(served.application.system.env.published.cluster.jobs[job_id].spec)
+    assert told == {"SLURM_CPU_FREQ_REQ": frequency, "SLURM_ACCTG_FREQ": "task=10"}
 
 
 def test_a_new_user_gets_the_key_that_is_his_default(served):

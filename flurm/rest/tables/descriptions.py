@@ -158,7 +158,6 @@ def _put_frequency(job: JobDescription, text: str) -> None:
     if found[-1] > CpuFrequency.HIGHM1:
         job.cpu_freq_gov = found.pop()
     job.cpu_freq_min, job.cpu_freq_max = [NO_VAL, NO_VAL, *found][-2:]
-    _tell(job, "SLURM_CPU_FREQ_REQ", text)
 
 
 def _site_factor(given: Any, scene: Scene) -> int:
@@ -341,7 +340,6 @@ def completed(job: JobDescription) -> JobDescription:
         "SLURM_TRES_PER_TASK": (_devices_in(job.tres_per_task), ""),
         "SLURM_GPUS_PER_TASK": (gpus and gpus[1], None),  # srun 22.05 knows only this
         "SLURM_DIST_PLANESIZE": (job.plane_size, c.NO_VAL16),
-        "SLURM_ACCTG_FREQ": (job.acctg_freq or None, None),
     }
     for name, (value, unset) in told.items():
         if value != unset:
