@@ -7,6 +7,7 @@ import time
 from itertools import product
 from pathlib import Path
 
+from flurm import drafts
 from flurm.cli.daemons.daemon import DaemonError
 from flurm.config import Config, munge_key_path, signer_of
 from flurm.config.auth import system_slurm_key
@@ -112,12 +113,9 @@ def _write(answer: ConfigResponse, directory: Path) -> Path:
     os.close(trusted_paths.make_directory(directory))
     for each in answer.config_files or ():
         name = Path(each.file_name or "").name
-        if not name or not each.exists:
-            continue
-        draft = directory / f".{name}.{os.getpid()}"
-        draft.write_text(each.file_content or "", "utf-8", "surrogateescape")
-        draft.chmod(0o755 if each.execute else 0o644)
-        draft.rename(directory / name)
+        if name and each.exists:
+            content = (each.file_content or "").encode("utf-8", "surrogateescape")
+            drafts.put(directory / name, content, 0o755 if each.execute else 0o644)
     if not (directory / "slurm.conf").exists():
         raise DaemonError("what the controller sent has no slurm.conf in it")
     return directory / "slurm.conf"

@@ -27,6 +27,7 @@ from pathlib import Path
 
 import click
 
+from flurm import drafts
 from flurm.cli.common import DIRECTORY
 from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
@@ -133,19 +134,13 @@ def _copy_interpreter(libexec: Path, name: str) -> Path:
     """The base interpreter under another name, replaced as a whole: one that runs keeps its own."""
     target = libexec / "bin" / name
     target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    draft = target.with_name(f".{name}.{os.getpid()}")
-    shutil.copyfile(os.path.realpath(sys.executable), draft)
-    draft.chmod(0o755)
-    draft.rename(target)
+    drafts.put(target, Path(sys.executable).read_bytes(), 0o755)
     return target
 
 
 def _write(path: Path, text: str, mode: int = 0o755) -> None:
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
-    draft.write_text(text)
-    draft.chmod(mode)
-    draft.rename(path)
+    drafts.put(path, os.fsencode(text), mode)
 
 
 def _check(libexec: Path, daemons: dict[str, str]) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from actors.net.joining.asking import CalledOff, JoinFailed, fetch_key
 from actors.net.joining.tokens import BadToken, Claims, read
+from flurm.drafts import draft_of
 from flurm.storage import trusted_paths
 from flurm.uninterrupted import uninterrupted
 
@@ -53,16 +54,11 @@ def ensure_key(claims: Claims, token: str, path: Path, node: str, tell: Callable
 
 def _keep(path: Path, fetch: Callable[[], bytes]) -> None:
     os.close(trusted_paths.make_directory(path.parent))
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
-    draft.unlink(missing_ok=True)
-    try:
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            file.write(b"\0")  # asking uses the token up: first see that there is room for the answer
-            file.flush()
-            file.seek(0)
-            file.write(fetch())
-            file.flush()
-            os.fsync(file.fileno())
-            draft.rename(path)
-    finally:
-        draft.unlink(missing_ok=True)
+    with draft_of(path) as draft, os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        file.write(b"\0")  # asking uses the token up: first see that there is room for the answer
+        file.flush()
+        file.seek(0)
+        file.write(fetch())
+        file.flush()
+        os.fsync(file.fileno())
+        draft.rename(path)

@@ -4,6 +4,7 @@ Order: `munge_key` where configured, the system's key where we may read it, else
 directory, made on first use. Every machine of a cluster needs the same key.
 """
 
+import contextlib
 import os
 import secrets
 import stat
@@ -11,6 +12,7 @@ from pathlib import Path
 
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
+from flurm.drafts import draft_of
 
 SYSTEM_KEY = "/etc/munge/munge.key"
 SYSTEM_SOCKET = "/run/munge/munge.socket.2"
@@ -102,19 +104,14 @@ def read_key(path: str, name: str, *, lowest_bytes: int = LOWEST_BYTES, forbidde
 
 def create_key(path: str, name: str) -> None:
     """Write a new key so that it is whole or absent; one that somebody else made meanwhile stays."""
-    draft = f"{path}.{os.getpid()}"
     try:
         Path(path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(handle, "wb") as file:
-            file.write(secrets.token_bytes(OWN_BYTES))
-            file.flush()
-            os.fsync(file.fileno())
-        try:
-            os.link(draft, path)
-        except FileExistsError:
-            pass
-        finally:
-            Path(draft).unlink()
+        with draft_of(Path(path)) as draft:
+            with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+                file.write(secrets.token_bytes(OWN_BYTES))
+                file.flush()
+                os.fsync(file.fileno())
+            with contextlib.suppress(FileExistsError):
+                os.link(draft, path)
     except OSError as error:
         raise ConfigError(f"cannot create the key: {error.strerror}", key=name, value=path) from error

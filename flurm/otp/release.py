@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from flurm import nesting
+from flurm import drafts, nesting
 from flurm.otp.code.errors import CodeError
 
 __all__ = [
@@ -86,12 +86,7 @@ def make(directory: Path, name: str, version: str, packages: Iterable[str]) -> R
         "[modules]",
         *(f'"{module}" = "{digest}"' for module, digest in sorted(release.modules.items())),
     ]
-    draft = directory / f".{MANIFEST}.new"
-    try:
-        draft.write_text("\n".join(lines) + "\n")
-        draft.replace(directory / MANIFEST)
-    finally:
-        draft.unlink(missing_ok=True)
+    drafts.put(directory / MANIFEST, ("\n".join(lines) + "\n").encode())
     return release
 
 

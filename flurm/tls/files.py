@@ -18,6 +18,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from flurm.drafts import draft_of
 from flurm.tls.making import Authority, Description, Issued
 from flurm.uninterrupted import uninterrupted
 
@@ -52,20 +53,17 @@ def write(directory: Path, bundle: Bundle, *, force: bool = False) -> list[Path]
     taken = [path for path in paths if path.exists()]
     if taken and not force:
         raise CertificateError(f"{taken[0]} exists already; --force overwrites it")
-    drafts = {path: path.with_name(f".{path.name}.{os.getpid()}") for path in paths}
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for path, content in paths.items():
-            _draft(drafts[path], path, content)
-        with uninterrupted():
-            for path, draft in drafts.items():
-                draft.rename(path)
+        with contextlib.ExitStack() as stack:
+            drafts = {path: stack.enter_context(draft_of(path)) for path in paths}
+            for path, content in paths.items():
+                _draft(drafts[path], path, content)
+            with uninterrupted():
+                for path, draft in drafts.items():
+                    draft.rename(path)
     except OSError as error:
         raise CertificateError(f"cannot write to {directory}: {error.strerror}") from error
-    finally:
-        for draft in drafts.values():
-            with contextlib.suppress(OSError):
-                draft.unlink()
     return list(paths)
 
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import resource
 import stat
-import subprocess
 
 import pytest
 
 from flurm.cli.main import main
 from flurm.client.scontrol.jobs import _write_file
 from flurm.client.wire.proxy import Recorder
+from flurm.config.errors import ConfigError
+from flurm.config.munge_key import create_key
 
 USER = 65534
 
@@ -45,36 +48,61 @@ def test_recorded_traffic_is_for_its_owner_alone(tmp_path):
     assert {stat.S_IMODE(each.stat().st_mode) for each in (tmp_path / "out").iterdir()} == {0o600}
 
 
-@pytest.fixture
-def small_disk(tmp_path):
-    """With room for one page."""
-    if subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=4k", "tmpfs", tmp_path], capture_output=True, check=False
-    ).returncode:
-        pytest.skip("mounting needs root")
-    yield tmp_path
-    subprocess.run(["umount", tmp_path], check=True)
+@contextlib.contextmanager
+def room_for(size):
+    """No file grows beyond that many bytes."""
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, before[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def test_a_script_that_finds_no_room_leaves_the_old_one(small_disk):
-    (file := small_disk / "script").write_text("old")
-    with pytest.raises(OSError, match="No space left"):
-        _write_file(file, b"new" * 100_000)
+def files_in(directory):
+    return {each.name: each.read_text() for each in directory.rglob("*") if each.is_file()}
+
+
+def test_a_script_that_finds_no_room_leaves_the_old_one(tmp_path):
+    (file := tmp_path / "script").write_text("old")
+    with pytest.raises(OSError, match="File too large"), room_for(10):
+        _write_file(file, b"new" * 100)
     assert file.read_text() == "old"
 
 
-def test_completion_that_finds_no_room_names_its_file_and_leaves_none(small_disk, monkeypatch, capsys):
-    (small_disk / "other").write_text("all of the room")
-    monkeypatch.setenv("XDG_DATA_HOME", str(small_disk))
-    assert main(["completion", "bash", "--install"]) == 1
-    assert "completions/flurm: No space left" in capsys.readouterr().err
-    assert not (small_disk / "bash-completion/completions/flurm").exists()
+def test_completion_that_finds_no_room_names_its_file_and_leaves_none(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    with room_for(10):
+        assert main(["completion", "bash", "--install"]) == 1
+    assert "completions/flurm: File too large" in capsys.readouterr().err
+    assert files_in(tmp_path) == {}
 
 
-def test_a_manifest_that_finds_no_room_leaves_the_old_one(small_disk):
-    (small_disk / "p").mkdir()
-    for name in ("__init__", *(f"m{number}" for number in range(90))):
-        (small_disk / f"p/{name}.py").touch()
-    (small_disk / "release.toml").write_text("old")
-    assert main(["release", "make", str(small_disk), "--version", "2", "--package", "p"]) == 1
-    assert [(each.name, each.read_text()) for each in small_disk.glob("*.toml*")] == [("release.toml", "old")]
+def test_a_manifest_that_finds_no_room_leaves_the_old_one(tmp_path, capsys):
+    (tmp_path / "p").mkdir()
+    (tmp_path / "p/__init__.py").touch()
+    (tmp_path / "release.toml").write_text("old")
+    with room_for(10):
+        assert main(["release", "make", str(tmp_path), "--version", "2", "--package", "p"]) == 1
+    assert "File too large" in capsys.readouterr().err
+    assert files_in(tmp_path) == {"__init__.py": "", "release.toml": "old"}
+
+
+def test_commands_that_find_no_room_leave_no_draft(tmp_path, capsys):
+    with room_for(10):
+        assert main(["install-links", str(tmp_path / "bin")]) == 1
+    assert "File too large" in capsys.readouterr().err
+    assert files_in(tmp_path) == {}
+
+
+def test_a_key_that_found_no_room_is_made_at_the_next_start_with_the_same_process_id(tmp_path):
+    with pytest.raises(ConfigError, match="File too large"), room_for(10):
+        create_key(str(tmp_path / "key"), "munge_key")
+    create_key(str(tmp_path / "key"), "munge_key")
+    assert [each.name for each in tmp_path.iterdir()] == ["key"]
+
+
+def test_the_draft_of_a_killed_process_with_the_same_id_is_not_in_the_way(tmp_path):
+    (tmp_path / f".key.{os.getpid()}").write_text("half")
+    create_key(str(tmp_path / "key"), "munge_key")
+    assert [each.name for each in tmp_path.iterdir()] == ["key"]
