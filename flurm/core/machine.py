@@ -56,7 +56,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - the batch script runs where --batch wants it, and no longer than to the job's deadline (`flurm.core.jobs.plans`);
 - jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.top`);
 - a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
-  (`flurm.core.nodes.updates`);
+  (`flurm.core.nodes.updates`, `ordered_states`);
 - a node that is undrained is no longer failing, and one that is in service is given no reason (the same);
 - a node that is resumed is given no reason, also while it is powered down (the same);
 - several nodes get a list of addresses, host names or instances one each (`flurm.core.nodes.updates`);
@@ -88,7 +88,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - nodes are added to a partition with `+`, and taken out with `-`, be it that a feature brought them
   (`flurm.core.nodes.partitions`);
 - a partition can be changed though a node of its list is gone, but gets no default time beyond its longest (the same);
-- to resume a node takes back the reboot that it waits for (`flurm.core.nodes.updates`);
+- to resume a node takes back the reboot that it waits for (`flurm.core.nodes.ordered_states`);
 - who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
 - a run that fails is told under FAIL also where the job is requeued (the same);
 - a mail about tasks that have never begun has their array's number, and is a summary if theirs are (the same);
@@ -145,7 +145,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - the end of an earlier run's script does not end a job (`flurm.core.jobs.lifecycle`);
 - a reboot that waits outlasts `state=down`; nodes keep why they were down or failing (`flurm.core.nodes.reboots`);
 - a step that ends with its job gives it the exit status that its nodes have told before (`flurm.core.jobs.steps`);
-- FAIL and DRAIN replace each other (`flurm.core.nodes.updates`);
+- FAIL and DRAIN replace each other (`flurm.core.nodes.ordered_states`);
 - a site may take unknown features, forbid shrinking, and let users delete reservations (`Settings`);
 - a job is eligible from when its dependency is met (`flurm.core.jobs.submission`);
 - an array notes when its limit lets the next task go (`flurm.core.jobs.plans`);
@@ -165,13 +165,14 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job that is alone may have the core within which MaxCPUsPerNode ends (`flurm.core.places.quotas`);
 - a node stays drained through an invalid registration, is valid again at once after a reboot, and may register with a
   share of its memory (`flurm.core.nodes.registration`); an invalid one is not resumed, unless it is powered down or
-  FUTURE, and is valid once it is made FUTURE (`flurm.core.nodes.updates`);
+  FUTURE, and is valid once it is made FUTURE (`flurm.core.nodes.ordered_states`);
 - a failing node keeps its reason when a job's script fails (`flurm.core.jobs.lifecycle`);
 - a job ages within the limits of all its associations (`flurm.core.policy.priority`);
 - a user who sets a priority is told that it may not last (`flurm.core.jobs.updates`); a change that is made in spite of
   such an answer is made for single tasks too (`flurm.core.jobs.on_target`);
 - `state=idle` is refused for a node that is taken out and runs jobs; one that is taken out before it has come loses
-  its jobs, and one that is resumed before its instance is ended gets none until then (`flurm.core.nodes.updates`);
+  its jobs, and one that is resumed before its instance is ended gets none until then
+  (`flurm.core.nodes.ordered_states`);
 - a reservation replaces nodes that have left its partition, and the one node of its cores
   (`flurm.core.reservations.upkeep`).
 """

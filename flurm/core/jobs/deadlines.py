@@ -13,8 +13,8 @@ from flurm.core.jobs import allocators, step_times, warning
 from flurm.core.jobs.lifecycle import is_woken
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.nodes import reboots
+from flurm.core.nodes.ordered_states import RESUME_IN_TIME
 from flurm.core.nodes.power import rounds as power
-from flurm.core.nodes.updates import RESUME_IN_TIME
 from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState

@@ -19,7 +19,7 @@ from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
-from flurm.core.records.nodes import NOBODY, Node, Reboot
+from flurm.core.records.nodes import Node, Reboot
 from flurm.core.records.tables import put_node
 
 LIMIT_S = 300
@@ -67,7 +67,7 @@ def _without_spent_reason(cluster: Cluster, node: Node) -> Node:
     """A node keeps its reason for as long as it is out of service."""
     if is_barred(cluster, node) or node.state is NodeState.DOWN:
         return node
-    return node.with_(reason=None, reason_s=0, reason_uid=NOBODY)
+    return node.without_reason()
 
 
 def dropped(node: Node) -> Node:

@@ -45,31 +45,44 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     if joined is None or node is None:
         return rejected(cluster, Refusal.NO_SUCH_NODE)
     before, cluster = cluster.nodes.get(command.name), joined
-    node = node.with_(facts=command.facts, flags=node.flags & ~(NodeFlag.NO_RESPOND | NodeFlag.POWERED_DOWN))
-    node = node.with_(**command.labels) if command.labels else node
-    has_come, node = bool(node.sleep), power.awake(node, command.now_s)
-    if command.reached_at is not None:
-        node = node.with_(address=command.reached_at[0], hostname=command.reached_at[1], has_told_address=True)
+    has_come, node = bool(node.sleep), _as_it_tells(node, command)
     fault, drain_reason = _fault(node.with_(used_gres=()) if has_come else node, command), command.drain_reason
     if fault is None and command.found not in (None, node.found) and (command.found or node.found or node.gres):
         drain_reason = drain_reason or equipment.loss(node, command.found or ())
         node, cluster = node.with_(found=command.found), cluster.with_(shape_version=cluster.shape_version + 1)
-    if fault is None and node.flags & NodeFlag.INVALID_REG and cluster.machine_version >= 2:
-        node = _valid_again(node)
-    if fault is not None:
-        node = _invalid(cluster, node, fault, command.now_s)
-    elif reboots.is_away(node, command.facts.boot_s):
-        pass  # it has not gone down yet
-    elif node.flags & NodeFlag.REBOOT_ISSUED:
-        node = reboots.come_back(cluster, node, command.now_s)
-    elif node.state is not NodeState.DOWN or set(command.jobs) <= set(node.jobs):
-        node = _revived(cluster, node)
+    node = _sound(cluster, node, command) if fault is None else _invalid(cluster, node, fault, command.now_s)
     if before is not None and before.facts is None and cluster.machine_version >= 2:
         node = _arrived(node)
     if drain_reason is not None:
         node = lifecycle.drained(cluster, node, drain_reason, command.now_s)
     if not node.last_busy_s:
         node = node.with_(last_busy_s=command.now_s)
+    return _keep(cluster, before, node, command, has_come)
+
+
+def _as_it_tells(node: Node, command: RegisterNode) -> Node:
+    """The node awake, with its daemon's facts, labels and address."""
+    node = node.with_(facts=command.facts, flags=node.flags & ~(NodeFlag.NO_RESPOND | NodeFlag.POWERED_DOWN))
+    node = power.awake(node.with_(**command.labels) if command.labels else node, command.now_s)
+    if command.reached_at is None:
+        return node
+    return node.with_(address=command.reached_at[0], hostname=command.reached_at[1], has_told_address=True)
+
+
+def _sound(cluster: Cluster, node: Node, command: RegisterNode) -> Node:
+    """The state of a node that has all that is configured."""
+    if node.flags & NodeFlag.INVALID_REG and cluster.machine_version >= 2:
+        node = _valid_again(node)
+    if reboots.is_away(node, command.facts.boot_s):
+        return node  # it has not gone down yet
+    if node.flags & NodeFlag.REBOOT_ISSUED:
+        return reboots.come_back(cluster, node, command.now_s)
+    is_clean = node.state is not NodeState.DOWN or set(command.jobs) <= set(node.jobs)
+    return _revived(cluster, node) if is_clean else node
+
+
+def _keep(cluster: Cluster, before: Node | None, node: Node, command: RegisterNode, has_come: bool) -> Outcome:
+    """Store the node, and square the cluster's jobs and steps there with those that its daemon knows."""
     lost, died = steps.lost_on(cluster, node, command), steps.died_on(cluster, node, command)
     if node == before and not command.startup and set(node.jobs) == set(command.jobs) and not (lost or died):
         return Outcome(cluster)

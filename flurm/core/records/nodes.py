@@ -1,5 +1,7 @@
 """What a node, a partition and a switch are. See `flurm.core.records.cluster`."""
 
+from typing import Self
+
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
 from flurm.core.records.gres import Devices, Grants, declared, in_service
@@ -135,6 +137,10 @@ class Node(Record, frozen=True):
             keep_mask(self, "used_cores")
         if type(self.shared_cores) is not Mask:
             keep_mask(self, "shared_cores")
+
+    def without_reason(self) -> Self:
+        """The node with no reason, and nobody who gave one."""
+        return self.with_(reason=None, reason_s=0, reason_uid=NOBODY)
 
     @property
     def cores(self) -> int:

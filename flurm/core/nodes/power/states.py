@@ -1,7 +1,7 @@
 """What becomes of one node. The flags that clients see and `Node.sleep`, which placement goes by, change together."""
 
 from flurm.core.records.enums import NodeFlag, NodeState, Sleep
-from flurm.core.records.nodes import NOBODY, TAKEN_OUT, Node
+from flurm.core.records.nodes import TAKEN_OUT, Node
 from flurm.core.records.power import PowerSaving
 
 ORDERS = ("power_up", "power_down", "power_down_asap", "power_down_force")
@@ -62,7 +62,7 @@ def awake(node: Node, now_s: int) -> Node:
     if not node.sleep:
         return node
     if not node.is_out and node.reboot is None:
-        node = node.with_(reason=None, reason_s=0, reason_uid=NOBODY)
+        node = node.without_reason()
     return node.with_(flags=node.flags & ~(_STAGES | NodeFlag.POWER_UP), sleep=Sleep.AWAKE, last_busy_s=now_s)
 
 
