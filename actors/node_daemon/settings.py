@@ -101,8 +101,6 @@ def settings_of(
     own = _joining(_declared(config, name), dynamic, config.config_overrides)
     usual_gres = config.node_defaults.get("Gres") if joins_with is not None and config.node(name) is None else None
     controllers = own.controllers or config.all_controllers
-    overridden = (own.cpus, own.sockets, own.cores_per_socket, own.threads_per_core)
-    task_plugin = config.task_plugin or ("task/affinity" if config.slurm_conf is None else "task/none")
     return Settings(
         node_name=name,
         hostname=hostname,
@@ -131,7 +129,7 @@ def settings_of(
         log_file=log_file,
         joins_with=joins_with,
         said=dynamic.settled,
-        core_cpus=() if any(overridden) or task_plugin == "task/none" else inventory.core_cpus(),
+        core_cpus=inventory.core_cpus() if _binds(config, own) else (),
         shuts_down_on_reboot=config.shutdown_on_reboot,
         has_extern_steps=has_extern_steps(config),
         programs=programs_of(config),
@@ -139,6 +137,18 @@ def settings_of(
         node_addresses={each.name: (each.address or each.hostname or each.name, each.port) for each in config.nodes},
         **_resources(config, name, hostname, dynamic.node.gres or own.gres or usual_gres),
     )
+
+
+def _binds(config: Config, own: SlurmdConfig) -> bool:
+    """Whether tasks are bound to CPUs: where the site wants that, and the node's processors are the machine's. Nodes
+    with numbers of their own may share a machine, so for those it must have named the plugin."""
+    said = (own.cpus, own.sockets, own.cores_per_socket, own.threads_per_core)
+    if not config.task_plugin or config.task_plugin == "task/none":
+        return not (config.task_plugin or config.slurm_conf or any(said))
+    if not any(said):
+        return True
+    machine = inventory.hardware()
+    return said == (machine.cpus, machine.sockets, machine.cores_per_socket, machine.threads_per_core)
 
 
 def _resources(config: Config, name: str, hostname: str, gres: str | None) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from flurm.client.scontrol.show_cluster import node_text
 from flurm.config import Machine, load
 from flurm.config.auth import signer_of
 from flurm.config.munge_key import munge_socket_path
+from flurm.node import inventory
 from flurm.sched.policies import BUILT_IN
 from protocol.auth.munge import inspect
 from tests.core.site import Site, configured
@@ -50,6 +51,20 @@ def test_controllers_are_found_by_their_old_names(tmp_path):
 @pytest.mark.parametrize(("lines", "cpus"), [((), None), (("SlurmdParameters=config_overrides",), 2)])
 def test_a_node_registers_what_its_line_says_where_the_site_wants_that(lines, cpus):
     assert node(*lines).cpus == cpus
+
+
+@pytest.mark.parametrize(("sockets", "threads", "is_bound"), [(2, 1, True), (1, 1, False), (2, 2, False)])
+def test_a_line_that_overrides_the_machine_by_the_same_processors_keeps_tasks_bound(
+    monkeypatch, sockets, threads, is_bound
+):
+    cores = ((0,), (1,), (2,), (3,))
+    machine = inventory.Hardware(hostname="n1", arch="", os="", cpus=4, sockets=2, cores_per_socket=2)
+    monkeypatch.setattr(inventory, "core_cpus", lambda: cores)
+    monkeypatch.setattr(inventory, "hardware", lambda: machine)
+    line = f"NodeName=big Sockets={sockets} CoresPerSocket=2 ThreadsPerCore={threads} RealMemory=999999"
+    config = configured("SlurmdParameters=config_overrides", "TaskPlugin=task/affinity", line)
+    config = msgspec.structs.replace(config, slurmd=msgspec.structs.replace(config.slurmd, node_name="big"))
+    assert settings_of(config, own_uid=0).core_cpus == (cores if is_bound else ())
 
 
 @pytest.mark.keys("SlurmdUser")
