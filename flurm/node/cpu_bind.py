@@ -124,7 +124,7 @@ def _dealt(rows: list[list[tuple[int, ...]]], tasks: int, count: int, *, spreads
 def _given(text: str, places: dict[int, tuple[int, ...]], tasks: int, *, are_masks: bool) -> list[tuple[int, ...]]:
     """The CPUs of the places that a list names; tasks go through it in turns."""
     try:
-        numbers = [int(word, 16 if are_masks else 0) for word in text.split(",")]
+        numbers = [int(word, 16 if are_masks or "x" in word else 10) for word in text.split(",")]
     except ValueError as error:
         raise CpuBindError(f"no list of CPUs: {text[:100]}") from error
     named = [_bits(number) if are_masks else (number,) for number in numbers]

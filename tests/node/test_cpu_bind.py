@@ -19,6 +19,7 @@ from protocol.constants import CpuBindType as Bind
         (Bind.NONE, "", [0, 1], 2, 1, [(0, 1), (0, 1)]),
         (0, "", [2, 3, 6, 7], 2, 2, [(2, 3), (6, 7)]),
         (Bind.MAP, "2", [2, 3], 2, 1, [(2,), (2,)]),
+        (Bind.MAP, "08,010,0x9", [8, 9, 10], 3, 1, [(8,), (10,), (9,)]),
     ],
 )
 def test_tasks_have_the_cpus_that_srun_wants_for_them(wish, given, cpu_ids, tasks, each, bound):
