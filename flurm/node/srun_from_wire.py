@@ -160,6 +160,8 @@ def _wishes(message: LaunchTasks, version: int) -> dict[str, Any]:
         "work_dir": message.cwd or "/tmp",  # noqa: S108 the user's, as in Slurm
         "kills_on_bad_exit": bool(message.flags & LaunchFlag.LOCAL_IO and message.flags & LaunchFlag.KILL_ON_BAD_EXIT),
         "container": message.container or "",
+        "tres_bind": message.tres_bind or "",
+        "tres_freq": message.tres_freq or "",
         "first_task": 0 if message.het_job_task_offset == NO_VAL else message.het_job_task_offset,
         "first_node": 0 if message.het_job_node_offset == NO_VAL else message.het_job_node_offset,
         "het_job_id": 0 if message.het_job_id == NO_VAL else message.het_job_id,

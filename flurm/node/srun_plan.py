@@ -90,6 +90,8 @@ def _environment(spec: SrunSpec, submitted: environment.Submitted, node_name: st
         "SLURM_TOPOLOGY_ADDR_PATTERN": "node",
     }
     optional = {
+        "SLURMD_TRES_BIND": spec.tres_bind,
+        "SLURMD_TRES_FREQ": spec.tres_freq,
         "SLURM_CONF": slurm_conf,
         "SLURM_JOB_END_TIME": str(spec.end_s or ""),
         "SLURM_JOB_START_TIME": str(spec.start_s or ""),

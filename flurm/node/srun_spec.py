@@ -108,6 +108,9 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     kills_on_bad_exit: bool = False
     """Where no srun does that."""
     container: str = ""
+    tres_bind: str = ""
+    tres_freq: str = ""
+    """As srun has put them, for the tasks' environment."""
     label_width: int = 0
     """Digits of the task's number before each line in its files; 0: none."""
     first_task: int = 0

@@ -74,6 +74,14 @@ def test_tasks_are_told_their_kind_of_mpi_if_they_have_one(cluster, srun, kind, 
     assert srun.output()[PacketType.STDOUT].split() == [told, told]
 
 
+def test_tasks_are_told_what_srun_wants_of_their_cards(cluster, srun):
+    wishes = {"tres_bind": "gres/gpu:closest", "tres_freq": "gpu:low"}
+    assert ask(cluster, srun.request("sh", "-c", "echo $SLURMD_TRES_BIND+$SLURMD_TRES_FREQ", **wishes)) == 0
+    srun.connect()
+    srun.launched()
+    assert srun.output()[PacketType.STDOUT].split() == [b"gres/gpu:closest+gpu:low"] * 2
+
+
 def test_tasks_open_their_streams_by_name(cluster, srun):
     assert ask(cluster, srun.request("sh", "-ec", ": < /dev/stdin; echo a > /dev/stdout; echo b > /dev/stderr")) == 0
     srun.connect()

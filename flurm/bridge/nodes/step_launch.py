@@ -49,8 +49,9 @@ def orders_of(record: wire.StepCreateRequest) -> list[bytes]:
     """The blobs of a step."""
     asked = record.launch_params
     rest = wire.StepCreateRequest(
-        flags=record.flags, tres_bind=record.tres_bind, launch_params=msgspec.structs.replace(asked, env=[])
-    )
+        flags=record.flags, tres_bind=record.tres_bind, tres_freq=record.tres_freq,
+        launch_params=msgspec.structs.replace(asked, env=[]),
+    )  # fmt: skip
     give_back(rest)
     return [pack(rest, KEPT_AS), as_given("\0".join(filter(None, asked.env))).encode(errors="surrogateescape")]
 
@@ -83,7 +84,7 @@ def launch(
         body.step_id, layout, cred=launch_credential(body, version, signer, now_s), cred_version=version,
         env=[f"{name}={value}" for name, value in variables.items()], mpi_plugin_id=NO_VAL,
         flags=sum(int(flag) for flag, is_wanted in flags.items() if is_wanted),
-        tres_bind=request.tres_bind,
+        tres_bind=request.tres_bind, tres_freq=request.tres_freq,
         cpu_bind_type=with_usual_binding(asked.cpu_bind_type, usual_binding(job, cluster, config)),
         ifname=_file(asked.input_filename), ofname=_file(output), efname=_file(asked.error_filename or output),
         **{name: getattr(asked, name) for name in _AS_ASKED},
