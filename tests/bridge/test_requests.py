@@ -234,6 +234,14 @@ def test_the_controller_picks_the_records_of_an_array_each_by_itself(fields, lef
     assert [label(job) for job in records_of(world.cluster, 1) if not job.state.is_finished] == left
 
 
+def test_a_verbose_scancel_hears_of_each_record_of_an_array_and_of_a_job_that_is_none():
+    world = World(cpus=1)
+    world.submit(array="0-9")
+    world.schedule()
+    record = wire.KillJobs(state=12, signal=9, jobs_array=["1", "99"], flags=int(KillFlag.JOBS_VERBOSE))
+    assert len(command("REQUEST_KILL_JOBS", record, state=world.cluster).targets) == 4
+
+
 def test_a_user_id_alone_names_no_job_and_a_request_without_a_condition_is_refused_as_by_slurmctld():
     record = wire.KillJobs(state=12, signal=9, user_id=BOB)
     assert mapped("REQUEST_KILL_JOBS", record, ROOT) == Rejected(Refusal.NOTHING_TO_SIGNAL)

@@ -89,3 +89,9 @@ def test_an_empty_variable_does_not_mean_every_user_or_state(monkeypatch, name):
 def test_a_variable_that_says_no_leaves_its_switch_off(monkeypatch, value):
     monkeypatch.setenv("SCANCEL_FULL", value)
     assert not scancel.understand(["7"]).flags
+
+
+@pytest.mark.parametrize(("words", "told"), [([], ["7"]), (["--ctld"], ["7_[2-7]", "7_1"])])
+def test_with_ctld_each_record_of_an_array_is_announced(capsys, words, told):
+    assert scancel.run([*words, "-v", "7"], Listing) == 0
+    assert capsys.readouterr().err.splitlines() == [f"scancel: Terminating job {each}" for each in told]

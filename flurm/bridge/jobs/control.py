@@ -266,6 +266,8 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
     targets = together(found)
     if record.state != JOB_STATE_END or matching.is_narrow:
         targets = list(_among(targets, matching, context.cluster) if targets else _picked(matching, context))
+    elif record.flags & KillFlag.JOBS_VERBOSE:  # each target gets a line
+        targets = [each for target in targets for each in _records_left(target, context.cluster) or [target]]
     return for_jobs(
         KillJobs(
             now_s=context.now_s,
@@ -343,6 +345,12 @@ def _among(targets: list[Target], matching: _Filter, cluster: Cluster) -> Iterat
             yield from (_no_more_than(job, target.tasks) for job in jobs if matching.accepts(job))
         elif jobs and matching.accepts(jobs[0]):
             yield target
+
+
+def _records_left(target: Target, cluster: Cluster) -> list[Target]:
+    """Those of an array that is named as a whole, as far as they have not ended."""
+    jobs = records_named(cluster, target) if target.tasks is None else []
+    return [_no_more_than(job) for job in jobs if job.array is not None and not job.state.is_finished]
 
 
 def _no_more_than(job: Job, tasks: int | None = None) -> Target:

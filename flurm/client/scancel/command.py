@@ -7,7 +7,7 @@ import re
 import signal as signals
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -119,7 +119,9 @@ def _step(request: Request, target: str, controller: Controller) -> int:
 
 def _jobs(request: Request, controller: Controller) -> int:
     if not request.filters:
-        return max([_one(request, target, controller) for target in request.targets], default=0)
+        found = _matching(request, controller) if request.options.keys() >= {"ctld", "verbose"} else []
+        told = [(target, list(_targets_of(_named_in(found, [target])))) for target in request.targets]
+        return max([_one(request, target, controller, records) for target, records in told], default=0)
     chosen = _matching(request, controller)
     if "interactive" in request.options:
         return max([_one(request, each, controller) for each in _targets_of(filter(_confirmed, chosen))], default=0)
@@ -286,10 +288,12 @@ def _confirmed(job: JobInfo) -> bool:
         return False
 
 
-def _one(request: Request, target: str, controller: Controller) -> int:
-    """Cancel one job or step; 0 where that worked or there is nothing to cancel any more."""
+def _one(request: Request, target: str, controller: Controller, records: Sequence[str] = ()) -> int:
+    """Cancel one job or step, which is announced as its `records` if there are any; 0 where that worked or there is
+    nothing to cancel any more."""
     job, dot, step = target.partition(".")
-    _announce(request, target)
+    for each in records or [target]:
+        _announce(request, each)
     nothing = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
     try:
         if dot and step != "batch":
