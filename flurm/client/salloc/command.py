@@ -158,6 +158,7 @@ class _Stay:
         own = {"SLURM_TASKS_PER_NODE": compress_counts(tasks), "SLURM_NODE_ALIASES": "(null)"}
         own |= dict.fromkeys(_OF_TASKS if job.num_tasks != NO_VAL else (), str(job.num_tasks))
         own |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
+        own |= {"SLURM_NETWORK": job.network} if job.network else {}
         return asked | allocation.variables_of(got, self._controller) | own
 
 

@@ -13,8 +13,8 @@ _MARK = "_HET_GROUP_"
 _OF_A_PART = tuple(
     f"SLURM_{begin}"
     for begin in (
-        "CPUS_PER_", "DIST", "GPU", "JOB", "MEM_", "NNODES", "NODE_ALIASES", "NODELIST", "NPROCS", "NTASKS",
-        "OVERCOMMIT", "TASKS_PER_NODE", "THREADS_PER_CORE",
+        "CPUS_PER_", "DIST", "GPU", "JOB", "MEM_", "NETWORK", "NNODES", "NODE_ALIASES", "NODELIST", "NPROCS",
+        "NTASKS", "OVERCOMMIT", "TASKS_PER_NODE", "THREADS_PER_CORE",
     )
 )  # fmt: skip
 
