@@ -56,7 +56,10 @@ _OF_ANOTHER = (Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_GROUP_ID_MISSING)
 _MOST_DETOURS = 4
 _UNSAID = NO_VAL, None, None
 _POWER_DOWN_ON_IDLE = PartitionFlag.PDOI | PartitionFlag.PDOI_CLR
-_COUNTED = ("cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task")
+_COUNTED = (
+    "cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_step",
+    "tres_per_task",
+)  # fmt: skip
 
 
 class AnyRelease(Controller):
@@ -101,7 +104,7 @@ class AnyRelease(Controller):
         spoken, until_s = max(version, self.version or VERSION), time.monotonic() + self.timeout_s
         while True:
             try:
-                return super().ask(msg_type, record, address=address_of(self, node), version=spoken)
+                return super().ask(msg_type, _as_of(spoken, record), address=address_of(self, node), version=spoken)
             except Refused as error:  # the job is told as ready a moment before its manager is
                 is_early = error.number == Errno.ESLURM_INVALID_JOB_ID and isinstance(record, StepCreateRequest)
                 if not is_early or time.monotonic() > until_s:
@@ -240,7 +243,7 @@ def _changes(job: JobDescription, field: str) -> bool:
 
 
 def _as_of(version: int, record: Record | None) -> Record | None:
-    """From 23.11 on a job asks for `gres/gpu:1` where it asked for `gres:gpu:1`, and binds `gres/gpu` for `gpu`.
+    """From 23.11 on a job or step asks for `gres/gpu:1` in place of `gres:gpu:1`, and binds `gres/gpu` for `gpu`.
 
     A change that names no user and no group has NOBODY for them. A reservation has one count of nodes, and of cores.
     """
@@ -249,11 +252,11 @@ def _as_of(version: int, record: Record | None) -> Record | None:
     if version >= Version.V23_11 and isinstance(record, ReservationUpdate):
         nodes, cores = sum(record.node_cnts) or record.node_cnt, sum(record.core_cnts) or record.core_cnt
         return msgspec.structs.replace(record, node_cnt=nodes, core_cnt=cores)
-    if version < Version.V23_11 or not isinstance(record, JobDescription):
+    if version < Version.V23_11 or not isinstance(record, JobDescription | StepCreateRequest):
         return record
-    spelt: dict[str, object]
-    spelt = {name: re.sub(r"(^|,)gres:", r"\1gres/", text) for name in _COUNTED if (text := getattr(record, name))}
-    spelt |= {name: NOBODY for name in ("user_id", "group_id") if getattr(record, name) == NO_VAL}
+    counted = {name: getattr(record, name, None) for name in _COUNTED}
+    spelt: dict[str, object] = {name: re.sub(r"(^|,)gres:", r"\1gres/", text) for name, text in counted.items() if text}
+    spelt |= {name: NOBODY for name in ("user_id", "group_id") if getattr(record, name, None) == NO_VAL}
     if record.tres_bind:
         spelt["tres_bind"] = f"gres/{record.tres_bind}"
     return msgspec.structs.replace(record, **spelt)

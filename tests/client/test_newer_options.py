@@ -108,14 +108,14 @@ def test_flags_of_cards_are_a_list_without_contradictions():
     job = submitted("--gres-flags=enforce-binding,allow-task-sharing", "--wrap=true")
     assert job.bitflags & wanted == wanted
     made = StepCreateResponse(step_layout=StepLayout())
-    assert launch_request(StepId(), made, job, {}).flags & LaunchFlag.GRES_ALLOW_TASK_SHARING
+    assert launch_request(StepId(), made, job, {}, Version.V22_05).flags & LaunchFlag.GRES_ALLOW_TASK_SHARING
     with pytest.raises(CommandError, match="gres-flags"):
         submitted("--gres-flags=enforce-binding,disable-binding", "--wrap=true")
 
 
 def test_the_nodes_of_a_step_are_told_what_to_profile():
     job, made = submitted("--profile=task", "--wrap=true"), StepCreateResponse(step_layout=StepLayout())
-    assert launch_request(StepId(), made, job, {}).profile == job.profile == 4
+    assert launch_request(StepId(), made, job, {}, Version.V22_05).profile == job.profile == 4
 
 
 def test_a_job_asks_for_its_part_of_the_topology_alone():

@@ -124,26 +124,29 @@ _USUAL = ("block", "cyclic", "cyclic")
 _KINDS_OF_MEMORY = {"none": MemBind.NONE, "no": MemBind.NONE, "rank": MemBind.RANK, "local": MemBind.LOCAL}
 _BESIDE = {"verbose": MemBind.VERBOSE, "sort": MemBind.SORT, "prefer": MemBind.PREFER}
 _LISTS = {"map_mem": MemBind.MAP, "mask_mem": MemBind.MASK}
+_SHORT = {"p": "prefer", "q": "quiet", "v": "verbose"}
+_LISTED = re.compile(r"(?:0x)?([0-9a-f]+)(?:\*([0-9]{1,4}))?")
 
 
 def _put_memory(job: JobDescription, options: Options) -> None:
-    """`verbose,local`, `map_mem:0,1`: a list goes on to the end."""
+    """`verbose,local`, `map_mem:0*2,1`."""
     if not (given := options.get("mem_bind")):
         return
-    flags, words = MemBind(0), []
-    rest = given.lower()
-    while rest:
-        word, _, after = rest.partition(",")
-        kind, colon, _ = word.partition(":")
-        if colon and kind in _LISTS:
-            numbers = rest.partition(":")[2].replace("0x", "")
-            flags, job.mem_bind, word, after = flags | _LISTS[kind], numbers, f"{kind}:{numbers}", ""
-        elif word in _KINDS_OF_MEMORY or word in _BESIDE:
-            flags |= _KINDS_OF_MEMORY.get(word) or _BESIDE[word]
-        elif word != "quiet":
+    flags, words, listed = MemBind(0), list[str](), list[str]()
+    for word in (_SHORT.get(each, each) for each in re.split("[,:=]", given.lower()) if each):
+        if flags & sum(_LISTS.values()) and (found := _LISTED.fullmatch(word)):
+            listed += [found[1]] * int(found[2] or 1)
+        elif word == "quiet":
+            flags, words = flags & ~MemBind.VERBOSE, [each for each in words if each != "verbose"]
+        elif flag := (_KINDS_OF_MEMORY | _BESIDE | _LISTS).get(word):
+            flags, words = flags | flag, [*words, word]
+        else:
             raise CommandError(f'sbatch: error: unrecognized --mem-bind argument "{word}"', 255)
-        words += [word] if word != "quiet" else []
-        rest = after
+    if kind := next((word for word in words if word in _LISTS), None):
+        if not listed:
+            raise CommandError(f'sbatch: error: missing list for "--mem-bind={kind}:<list>"', 255)
+        job.mem_bind = ",".join(listed)
+        words = [*(word for word in words if word not in _LISTS), f"{kind}:{job.mem_bind}"]
     job.mem_bind_type = int(flags)
     tell(job, SLURM_MEM_BIND_VERBOSE="verbose" if flags & MemBind.VERBOSE else "quiet", SLURM_MEM_BIND=",".join(words))
     if flags & MemBind.SORT:

@@ -184,7 +184,7 @@ class _Srun:
             wanted = step.join(asked, made)
             made.append(step.create(wanted, version, self._controller, self._inbox, self._voice, self._patience_s))
             own = step_id(wanted.step_id.job_id, made[-1].job_step_id, wanted.step_id.step_het_comp)
-            requests.append(request := launch.launch_request(own, made[-1], job, part.options))
+            requests.append(request := launch.launch_request(own, made[-1], job, part.options, version))
             request.argv, request.stepmgr = list(program), made[-1].stepmgr
             request.cred_version, request.mpi_plugin_id = version, mpi.plugin_id(self._mpi, version)
             if "jobid" in self._options:
@@ -221,7 +221,7 @@ class _Srun:
         asked = dict(each.split("=", 1) for each in job.environment if each)
         found = {name: value for name, value in asked.items() if name not in _OF_SBATCH}
         found = groups.for_tasks(found, os.environ, part.variables)
-        found |= allocation.variables_of(got, self._controller)
+        found |= allocation.variables_of(got, self._controller) | launch.variables_of(job)
         found |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
         if "jobid" in part.options:
             found |= {name: part.variables[name] for name in (*_OF_THE_JOB, *_OF_SBATCH) if name in part.variables}

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import re
 import shutil
+from collections.abc import Mapping
 from pathlib import Path
 
 from flurm.client.job_fields.gpus import gpus_in
+from flurm.client.job_fields.layout import shape_of
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import number
 from flurm.client.steps.voice import Voice
@@ -16,12 +18,21 @@ from flurm.config.cpu_binds import with_usual_binding
 from flurm.node.launch_tasks import launch_tasks
 from flurm.node.multi_prog import command_of, tasks_named
 from protocol import messages as wire
-from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag
+from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag, MemBind
+from protocol.versions import Version
 
-__all__ = ["cpu_bind_of", "is_executable", "launch_request", "program_of", "with_tasks_of_programs"]
+__all__ = [
+    "cpu_bind_of",
+    "implied_unit",
+    "is_executable",
+    "launch_request",
+    "program_of",
+    "variables_of",
+    "with_tasks_of_programs",
+]
 
 _BINDS = {
-    "q": 0, "quiet": 0, "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
+    "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
     "none": CpuBindType.NONE, "rank": CpuBindType.RANK, "thread": CpuBindType.TO_THREADS, "core": CpuBindType.TO_CORES,
     "socket": CpuBindType.TO_SOCKETS, "ldom": CpuBindType.TO_LDOMS, "map_cpu": CpuBindType.MAP,
     "mask_cpu": CpuBindType.MASK, "rank_ldom": CpuBindType.LDRANK, "map_ldom": CpuBindType.LDMAP,
@@ -29,6 +40,10 @@ _BINDS = {
 }  # fmt: skip
 _WITH_A_LIST = CpuBindType.MAP | CpuBindType.MASK | CpuBindType.LDMAP | CpuBindType.LDMASK
 _LISTED = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
+_KINDS_OF_MEMORY = {
+    MemBind.NONE: "none", MemBind.RANK: "rank", MemBind.MAP: "map_mem:", MemBind.MASK: "mask_mem:",
+    MemBind.LOCAL: "local",
+}  # fmt: skip
 _FLAGS = {
     "multi_prog": LaunchFlag.MULTI_PROG,
     "pty": LaunchFlag.PTY,
@@ -43,6 +58,7 @@ _AS_THE_JOBS = (
     "acctg_freq",
     "profile",
     "threads_per_core",
+    "tres_freq",
     "cpu_freq_min",
     "cpu_freq_max",
     "cpu_freq_gov",
@@ -52,14 +68,48 @@ _AS_THE_JOBS = (
 def cpu_bind_of(options: Options, voice: Voice) -> tuple[int, str | None]:
     """`verbose,map_cpu:0*2,1` as it travels: flags, and the list. Raises CommandError."""
     flags, listed = 0, []
-    for word in filter(None, re.split("[,:]", (options.get("cpu_bind") or "").lower())):
+    for word in filter(None, re.split("[,:=]", (options.get("cpu_bind") or "").lower())):
         if flags & _WITH_A_LIST and (found := _LISTED.fullmatch(word)):
             listed += [found[1]] * int(found[2] or 1)
+        elif word in ("q", "quiet"):
+            flags &= ~int(CpuBindType.VERBOSE)
         elif word.removesuffix("s") in _BINDS:
             flags |= _BINDS[word.removesuffix("s")]
         else:
             raise voice.failure(f'unrecognized --cpu-bind argument "{word}"')
+    if flags & _WITH_A_LIST and not listed:
+        raise voice.failure(f'missing list for "--cpu-bind={options["cpu_bind"]}:<list>"')
     return int(flags), ",".join(listed) or None
+
+
+def implied_unit(options: Options, variables: Mapping[str, str]) -> int:
+    """What tasks are bound to where --cpu-bind names no way, by the options about threads, cores and sockets. Nothing
+    where only the job or its cards count a task's CPUs: the task would start so many threads on one."""
+    has_more = options.get("cpus_per_gpu") or ("jobid" in options and "SLURM_CPUS_PER_TASK" in variables)
+    if has_more and "cpus_per_task" not in options:
+        return 0
+    if each := options.get("ntasks_per_core"):
+        return CpuBindType.TO_CORES if each == "1" else CpuBindType.TO_THREADS
+    if options.get("ntasks_per_socket"):
+        return CpuBindType.TO_SOCKETS
+    if options.get("threads_per_core") or shape_of(options).threads:
+        return CpuBindType.TO_THREADS
+    if hint := (options.get("hint") or "").lower():
+        return CpuBindType.TO_THREADS if hint.endswith("multithread") else CpuBindType.TO_CORES
+    return 0
+
+
+def variables_of(job: wire.JobDescription) -> dict[str, str]:
+    """What tasks are told of their memory and cards beyond what a batch script is."""
+    told = {} if job.ntasks_per_tres == NO_VAL16 else {"SLURM_NTASKS_PER_TRES": str(job.ntasks_per_tres)}
+    if wish := job.mem_bind_type:
+        kind = next((word for flag, word in _KINDS_OF_MEMORY.items() if wish & flag), "")
+        prefer, listed = "prefer" if wish & MemBind.PREFER else "", job.mem_bind or ""
+        words = ("verbose" if wish & MemBind.VERBOSE else "quiet", prefer, kind + listed)
+        told |= {"SLURM_MEM_BIND": ",".join(filter(None, words))}
+        told |= {"SLURM_MEM_BIND_LIST": listed, "SLURM_MEM_BIND_TYPE": kind}
+        told |= {"SLURM_MEM_BIND_PREFER": prefer} if prefer else {}
+    return told
 
 
 def with_tasks_of_programs(command: list[str], options: Options, voice: Voice) -> Options:
@@ -107,9 +157,10 @@ def _implied_binding(options: Options) -> str | None:
 
 
 def launch_request(
-    step: wire.StepId, made: wire.StepCreateResponse, job: wire.JobDescription, options: Options
+    step: wire.StepId, made: wire.StepCreateResponse, job: wire.JobDescription, options: Options, version: int
 ) -> wire.LaunchTasks:
-    """The request, as far as the step and the options decide it."""
+    """The request for nodes of that version, as far as the step and the options decide it."""
+    cards = job.tres_bind or _implied_binding(options)
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
     flags |= int(LaunchFlag.GRES_ALLOW_TASK_SHARING) if job.bitflags & JobFlag.GRES_ALLOW_TASK_SHARING else 0
     return launch_tasks(
@@ -117,7 +168,7 @@ def launch_request(
         cpus_per_task=1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task,
         flags=flags | (0 if "unbuffered" in options or "pty" in options else int(LaunchFlag.BUFFERED_IO)),
         cwd=job.work_dir, task_prolog=options.get("task_prolog"), task_epilog=options.get("task_epilog"),
-        tres_bind=job.tres_bind or _implied_binding(options),
+        tres_bind=f"gres/{cards}" if cards and version >= Version.V23_11 else cards,
         cpu_bind_type=with_usual_binding(0, made.def_cpu_bind_type if job.threads_per_core == NO_VAL16 else 0),
         switch_job=made.switch_step, select_jobinfo=made.select_jobinfo,
         **{name: getattr(job, name) for name in _AS_THE_JOBS},

@@ -61,7 +61,8 @@ class Ready:
         request.ifname, request.ofname, request.efname = (each.told for each in files)
         request.oom_kill_step = {0: False, 1: True}.get(job.oom_kill_step, config.oom_kill_step)
         wish, request.cpu_bind = launch.cpu_bind_of(part.options, voice)
-        request.cpu_bind_type = with_usual_binding(wish, request.cpu_bind_type)
+        usual = int(launch.implied_unit(part.options, part.variables)) or request.cpu_bind_type
+        request.cpu_bind_type = with_usual_binding(wish, usual)
         self._tasks = [each.global_task_ids for each in request.node_tasks]
         for name, tasks in zip(expand(request.complete_nodelist), self._tasks, strict=True):
             which = f"[{ranges(tasks)}]" if tasks[1:] else ranges(tasks)
