@@ -239,7 +239,8 @@ def test_a_verbose_scancel_hears_of_each_record_of_an_array_and_of_a_job_that_is
     world.submit(array="0-9")
     world.schedule()
     record = wire.KillJobs(state=12, signal=9, jobs_array=["1", "99"], flags=int(KillFlag.JOBS_VERBOSE))
-    assert len(command("REQUEST_KILL_JOBS", record, state=world.cluster).targets) == 4
+    targets = command("REQUEST_KILL_JOBS", record, state=world.cluster).targets
+    assert {(each.job_id, each.tasks) for each in targets} == {(1, 0b1), (1, 0b10), (1, 0x3FC), (99, None)}
 
 
 def test_a_user_id_alone_names_no_job_and_a_request_without_a_condition_is_refused_as_by_slurmctld():

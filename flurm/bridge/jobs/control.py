@@ -350,7 +350,7 @@ def _among(targets: list[Target], matching: _Filter, cluster: Cluster) -> Iterat
 def _records_left(target: Target, cluster: Cluster) -> list[Target]:
     """Those of an array that is named as a whole, as far as they have not ended."""
     jobs = records_named(cluster, target) if target.tasks is None else []
-    return [_no_more_than(job) for job in jobs if job.array is not None and not job.state.is_finished]
+    return [Target(job.array.job_id, tasks_of(job)) for job in jobs if job.array and not job.state.is_finished]
 
 
 def _no_more_than(job: Job, tasks: int | None = None) -> Target:
