@@ -16,6 +16,7 @@ __all__ = [
     "fills_nodes_with_tasks",
     "lets_partitions_grow",
     "refuses_empty_partition",
+    "refuses_mixed_separators",
     "refuses_what_never_fits",
 ]
 
@@ -36,6 +37,11 @@ def lets_partitions_grow(version: int) -> bool:
 def refuses_empty_partition(version: int) -> bool:
     """Whether `--partition=` is refused, as a template leaves it. 26.05 takes it for the default partition."""
     return version <= Version.V24_11
+
+
+def refuses_mixed_separators(version: int) -> bool:
+    """Whether a dependency with both `,` and `?` is refused. For 24.11 any one of its conditions is enough."""
+    return version >= Version.V26_05
 
 
 def fills_nodes_with_tasks(version: int) -> bool:

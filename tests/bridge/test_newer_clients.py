@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from flurm.bridge.calls import Call
 from flurm.bridge.jobs import steps
 from flurm.bridge.nodes import launch
 from flurm.bridge.nodes.credentials import sluid_of
@@ -16,6 +17,7 @@ from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST, Version
+from tests.bridge import sent
 from tests.bridge.sent import description
 from tests.bridge.test_steps import AUTHORITY
 from tests.core.world import ALICE, World
@@ -131,3 +133,26 @@ def test_a_requeued_job_is_shown_as_submitted_when_its_record_in_the_history_is(
     site.now_s += 50
     site.requeue(job)
     assert shown(site, job).submit_time == site.now_s
+
+
+@pytest.mark.parametrize(
+    ("version", "text", "is_refused"),
+    [
+        (Version.V26_05, "afterok:{0},afterany:{0}?singleton", True),
+        (Version.V26_05, "afterok:{0}?afterany:{0},singleton", True),
+        (Version.V26_05, "afterok:{0}_[1,2]?singleton", False),
+        (Version.V26_05, "afterok:{0},singleton", False),
+        (Version.V24_11, "afterok:{0},afterany:{0}?singleton", False),
+    ],
+)
+def test_a_dependency_with_both_separators_is_refused_since_26_05(version, text, is_refused):
+    world = World()
+    dependency, waiting = text.format(world.submit(array="1-2", hold=True)), world.submit(hold=True)
+    context = replace(sent.context(), cluster=world.cluster, version=version)
+    for request, record in (
+        (M.REQUEST_SUBMIT_BATCH_JOB, description(dependency=dependency)),
+        (M.REQUEST_RESOURCE_ALLOCATION, description(dependency=dependency, script=None)),
+        (M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(waiting), dependency=dependency)),
+    ):
+        answer = sent.ask(request, record, context)
+        assert answer.code is Refusal.DEPENDENCY if is_refused else isinstance(answer, Call)

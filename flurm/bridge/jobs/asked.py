@@ -11,7 +11,7 @@ from operator import attrgetter, gt
 
 import msgspec
 
-from flurm.bridge import unbuilt
+from flurm.bridge import releases, unbuilt
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.fields import Changes, given
 from flurm.core.effects import Rejected
@@ -58,6 +58,7 @@ _MOST_NODES, _MOST_COUNTS = 65_536, 1024
 _LAST_BEGIN_S = 253_402_214_400
 """31 December 9999: as good as never, and still a date in every time zone."""
 _OF_A_TASK = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
+_LISTED_TASKS = re.compile(r"_\[[-,0-9]*\]")
 
 
 def asked(record: JobDescription, context: Context) -> Changes | Rejected:
@@ -74,6 +75,8 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return Rejected(Refusal.INVALID_FEATURE)
     if fields.get("batch_features") and not is_expression(str(fields["batch_features"])):
         return Rejected(Refusal.BATCH_CONSTRAINT)
+    if _mixes_separators(record.dependency or "") and releases.refuses_mixed_separators(context.version):
+        return Rejected(Refusal.DEPENDENCY)
     if fields.get("reservation") and not context.cluster.reservations:
         return Rejected(Refusal.RESERVATION_INVALID)
     if fields.get("licenses") and not may_be_asked(context.cluster, str(fields["licenses"])):
@@ -112,6 +115,11 @@ def dependencies_of(record: JobDescription) -> tuple[Dependency, ...] | Rejected
     if found is None or any(not each.job_id and each.kind != SINGLETON for each in found):
         return Rejected(Refusal.DEPENDENCY)
     return found
+
+
+def _mixes_separators(dependency: str) -> bool:
+    """Whether conditions are joined by `?` and by commas; those in a list of tasks do not count."""
+    return "?" in dependency and "," in _LISTED_TASKS.sub("", dependency)
 
 
 def _fold_nodes(fields: Changes, distribution: int) -> Rejected | None:
