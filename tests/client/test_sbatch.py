@@ -250,6 +250,11 @@ def test_a_later_part_has_the_memory_signal_and_excluded_nodes_of_the_first():
     assert (later.priority, later.min_cpus, later.partition) == (0, 2, None)
 
 
+@pytest.mark.parametrize("line", ["hetjob # the writers", "hetjob#2", "PackJob\t# it's old"])
+def test_the_line_between_parts_may_have_a_comment(line):
+    assert [part.num_tasks for part in parts_of(f"-n1;{line};-n2")] == [1, 2]
+
+
 def test_what_a_later_part_asks_for_in_another_way_counts_alone():
     _, later, last = parts_of("--mem=4G --requeue;hetjob;--mem-per-cpu=50 --no-requeue;hetjob;-n1")
     assert (later.pn_min_memory, later.requeue) == (50 | MEM_PER_CPU, 0)

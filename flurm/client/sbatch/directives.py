@@ -43,7 +43,7 @@ def from_script(script: str, name: str = "-", beside: Container[str] = ()) -> Gi
 def parts_of(script: str) -> list[str]:
     """The lines for each part of a heterogeneous job, as scripts of their own."""
     head = re.match(r"(?:[ \t]*(?:#.*)?(?:\n|$))*", script)
-    return re.split(r"(?mi)^#SBATCH[ \t]+(?:het|pack)job[ \t]*$", head[0] if head else "")
+    return re.split(r"(?mi)^#SBATCH[ \t]+(?:het|pack)job[ \t]*(?:#.*)?$", head[0] if head else "")
 
 
 def _directives(script: str, mark: str, name: str) -> Iterator[list[str]]:
