@@ -12,6 +12,7 @@ from flurm.core.effects import CrontabSet, Done, NodeTaken, Rejected, Reply, Res
 from flurm.core.jobs.targets import describe, parse_target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.memo import Memo
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NO_VAL, KillFlag, MessageType
 from protocol.errno import Errno, errno_text
@@ -177,9 +178,16 @@ def _killed(results: tuple[Result, ...], asked: object) -> wire.KillJobsResponse
     return wire.KillJobsResponse(jobs=jobs)
 
 
+_TRACKED = Memo[None, list[wire.DbTresNoalloc]]("node_order shape_version")
+"""It takes a look at every node, and every node asks."""
+
+
 def _registered(context: Context, name: str | None = None) -> wire.NodeRegistrationResponse:
     """What node daemons are told at their start: which resources are tracked, by Slurm's fixed numbers."""
-    return wire.NodeRegistrationResponse(tres_list=_tracked(context.cluster), node_name=name)
+    known = _TRACKED.of(context.cluster)
+    if None not in known:
+        known[None] = _tracked(context.cluster)
+    return wire.NodeRegistrationResponse(tres_list=known[None], node_name=name)
 
 
 def _tracked(cluster: Cluster) -> list[wire.DbTresNoalloc]:

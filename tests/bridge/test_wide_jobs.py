@@ -3,13 +3,17 @@
 import pytest
 
 from actors.net.agent import tasks_of
+from flurm.bridge import replies
 from flurm.bridge.nodes import for_all_nodes, launch, orders
 from flurm.config.records import Config
 from flurm.core import commands as c
+from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Settings
 from flurm.core.records.steps import StepSpec
 from protocol.versions import NEWEST
+from tests.bridge.sent import context
 from tests.core.test_many_jobs import calls_of
 from tests.core.world import ALICE, ROOT, World
 
@@ -82,3 +86,18 @@ def test_a_signal_for_one_node_does_not_name_all_others():
     world.kill(job_id, signal=10)
     tasks = tasks_of(*world.effects, world.cluster)
     assert [(task.node, task.signal.signal, task.signal.nodes) for task in tasks] == [(f"n{n}", 10, ()) for n in "123"]
+
+
+def test_the_answer_to_a_registration_costs_the_same_however_many_nodes_there_are():
+    def calls(nodes):
+        asked = context(state=World(nodes=nodes).cluster)
+        _, first = replies.to_wire(replies.Form.RESOURCES, Done(), asked)
+        assert [each.count for each in first.tres_list if each.type == "node"] == [nodes]
+        return calls_of(lambda: replies.to_wire(replies.Form.RESOURCES, Done(), asked))
+
+    assert calls(64) == calls(16)
+
+
+def test_one_node_is_found_as_soon_at_the_end_of_a_large_cluster_as_at_its_beginning():
+    assert bits_of(1 << 9999 | 2) == [1, 9999]
+    assert calls_of(lambda: bits_of(1 << 9999)) < calls_of(lambda: bits_of(1)) + 5

@@ -50,7 +50,7 @@ def lowest(mask: int, count: int) -> int:
 
 def bits_of(mask: int) -> list[int]:
     """Positions of the set bits, lowest first."""
-    if mask.bit_length() > _LONG:
+    if mask.bit_length() > _LONG and mask.bit_count() > _FEW:
         return _bits_of_long(mask)
     found = []
     while mask:
@@ -62,6 +62,8 @@ def bits_of(mask: int) -> list[int]:
 
 _LONG = 256
 """Bits from which on it pays to take a number apart: each step of arithmetic on it copies all of it."""
+_FEW = 8
+"""So many members are found sooner by arithmetic all the same: most jobs have one node, of however many."""
 
 
 def _bits_of_long(mask: int) -> list[int]:
