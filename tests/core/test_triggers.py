@@ -13,6 +13,7 @@ from flurm.core.records.triggers import Trigger
 from flurm.core.records.triggers import TriggerKind as K
 from flurm.core.records.triggers import TriggerResource as R
 from flurm.core.snapshot import dump, load
+from tests.core.test_many_jobs import calls_of
 from tests.core.world import ALICE, BOB, ROOT, World, code
 
 
@@ -219,3 +220,15 @@ def test_one_that_the_first_release_took_keeps_no_other_from_its_program():
     setting(w, trigger(K.DOWN))
     node(w, "n2", "down")
     assert told(w) == ["n2"]
+
+
+def test_a_trigger_of_one_node_looks_at_no_other_that_has_gone_down():
+    def calls(nodes):
+        w = World(nodes=nodes)
+        setting(w, trigger(K.DOWN, resource_id="n1"))
+        node(w, f"n[1-{nodes}]", "down")
+        found = calls_of(lambda: told(w))
+        assert not w.cluster.triggers
+        return found
+
+    assert calls(200) < calls(4) + 100

@@ -6,6 +6,7 @@ from flurm.core.commands import Reserve, UpdateNode, UpdatePartition
 from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
 from flurm.core.records.reservations import Wish
+from flurm.core.reservations import upkeep
 from protocol.message_types import MessageType
 from tests.bridge.sent import description
 from tests.resources.gpu_site import GpuSite
@@ -195,3 +196,16 @@ def test_a_job_on_a_node_that_it_has_is_in_the_way_of_no_change_but_an_earlier_s
     assert changed(site, without_flags=("IGN_JOBS",), duration_s=600) == ("n1",)
     earlier = Reserve(now_s=site.now_s, user_id=0, name="r", wish=Wish(start_s=site.now_s + 900), is_new=False)
     assert site.do(earlier).code is Refusal.NODES_BUSY
+
+
+def test_nodes_are_not_chosen_again_and_again_while_none_is_free(monkeypatch):
+    site = Site(nodes=2)
+    site.reserve(node_count=1)
+    job = site.run()
+    site.do(UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="drain", reason="fan"))
+    with monkeypatch.context() as patch:
+        patch.setattr(upkeep, "chosen", lambda *_: pytest.fail("it has searched"))
+        site.wait(5)
+    site.cancel(job)
+    site.wait(1)
+    assert site.cluster.reservations["r"].nodes == ("n2",)

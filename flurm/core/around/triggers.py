@@ -185,8 +185,8 @@ def _matched(cluster: Cluster, trigger: Trigger, events: TriggerEvents, now_s: i
 def _of_nodes(cluster: Cluster, trigger: Trigger, events: TriggerEvents, among: set[str] | None) -> str | None:
     found = [
         name
-        for name, kinds in events.nodes.items()
-        if kinds & trigger.kind & _OF_NODES and (among is None or name in among) and name in cluster.nodes
+        for name in (events.nodes if among is None else among)
+        if events.nodes.get(name, 0) & trigger.kind & _OF_NODES and name in cluster.nodes
     ]
     return compress(sorted(found, key=lambda name: cluster.nodes[name].index)) if found else None
 

@@ -67,6 +67,18 @@ def chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int = 0, shu
     return apart or _chosen(cluster, wanted, now_s, kept, shunned)
 
 
+def is_without_a_spare(cluster: Cluster, wanted: Reservation, now_s: int, apart_from: int) -> bool:
+    """Whether it is plain that no further whole node can be `chosen`; to find that out takes a fraction of the time."""
+    if wanted.core_counts or wanted.gres or wanted.has("MAINT", "IGN_JOBS", "TIME_FLOAT"):
+        return False
+    reserved, busy = _reserved(cluster, wanted, now_s), _busy(cluster, wanted, now_s)
+    among = cluster.partitions.get(wanted.partition or "") or _everywhere(cluster)
+    return not any(
+        node.is_schedulable and not node.job_cores & (reserved.get(node.index, 0) | busy.get(node.index, 0))
+        for node in cluster.nodes_in(among.node_mask & ~apart_from)
+    )
+
+
 def resized(cluster: Cluster, wanted: Reservation, now_s: int) -> Reservation | None:
     """One of whole nodes with another count of them. Those that are out of service go first, and those with its jobs
     last. Where its nodes are meant, they may stay though they are not in its partition."""

@@ -11,7 +11,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import DAY_S, Reservation
 from flurm.core.records.tables import put
 from flurm.core.reservations.access import jobs_in, names_in, nodes_of
-from flurm.core.reservations.choosing import KEEP_THEIR_NODES, chosen, with_its_devices
+from flurm.core.reservations.choosing import KEEP_THEIR_NODES, chosen, is_without_a_spare, with_its_devices
 
 
 def tend(cluster: Cluster, command: TendReservations) -> Outcome:
@@ -66,8 +66,8 @@ def _with_nodes_of_today(cluster: Cluster, known: Reservation, now_s: int) -> Re
     if known.cores:
         found = None if kept else chosen(cluster, known.at(now_s).with_(node_count=1), now_s, shunned=shunned)
         return known if found is None else known.with_(nodes=found.nodes, cores=found.cores, grants=found.grants)
-    if kept.bit_count() >= known.node_count:
-        return known
+    if kept.bit_count() >= known.node_count or is_without_a_spare(cluster, known.at(now_s), now_s, has):
+        return known  # on a full cluster that is asked every second, until a node comes free
     if known.has("REPLACE"):
         shunned |= sum(1 << node.index for node in cluster.nodes.values() if node.jobs) & ~kept
     for count in (known.node_count, kept.bit_count() + 1):
