@@ -2,8 +2,8 @@
 
 Plain jobs that ask for the same in the same place stand in one *line*. Whether their `Payer`'s terms keep them back is
 the same for all that he has in a line, and stays so until a job starts or ends that counts for one of his limits: so
-long it is kept among his *bars*. Arrays, heterogeneous jobs and whatever else is not plain stand in no line, and are
-tried in every pass.
+long it is kept among his *bars*. Records of several tasks, arrays with a limit, heterogeneous jobs and whatever else is
+not plain stand in no line, and are tried in every pass.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Roster:
         for job in [*map(cluster.jobs.get, ids)]:
             if job is not None and is_ready(job, now_s):
                 like = known[job.spec]
-                line = like.line if job.array is None and not job.parts else NO_LINE
+                line = like.line if _is_single(job) else NO_LINE
                 entries[job.id] = Entry(job.id, job, line, payers[like.payer])
         self.made += len(ids)
 
@@ -103,3 +103,8 @@ class Roster:
         self._watchers.clear()
         for payer in self._payers.values():
             payer.bars, payer.terms = {}, None
+
+
+def _is_single(job: Job) -> bool:
+    """Whether it starts alone and whenever it fits: so does a task in its own record, of an array without limit."""
+    return not job.parts and (job.array is None or (job.array.task_id is not None and not job.array.max_running))

@@ -7,7 +7,9 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.jobs import dependents
+from flurm.core.jobs.targets import Target
 from flurm.core.places import licenses
+from flurm.core.records.bits import as_mask
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.registry import Association, User
 from flurm.sched import screening, shapes
@@ -134,3 +136,21 @@ def test_a_job_for_a_reservation():
         return calls_of(lambda: site.submit(reservation="r"))
 
     assert calls(200) < 1.1 * calls(10)
+
+
+def test_tasks_that_wait_in_records_of_their_own_are_not_each_tried_in_every_pass():
+    def calls(tasks):
+        site = Site(nodes=1, cpus=1)
+        running = site.run()
+        array = site.submit(array=c.ArrayRequest(as_mask((1 << tasks) - 1)))
+        site.do(
+            c.UpdateJob(0, Target(array, tasks=as_mask((1 << tasks) - 2)), spec_changes={"nice": 5}, now_s=site.now_s)
+        )
+        site.wait()
+        assert len(site.cluster.pending) == tasks
+        made = calls_of(lambda: (site.submit(), site.wait()))
+        site.cancel(running)
+        assert len(site.cluster.active) == 1
+        return made
+
+    assert calls(110) - calls(10) < 100 * 40
