@@ -6,8 +6,8 @@ import pytest
 
 from flurm.client.errors import CommandError
 from flurm.client.scancel import command as scancel
-from protocol.constants import NO_VAL, JobState
-from protocol.messages import JobInfo, JobInfoResponse
+from protocol.constants import NO_VAL, JobState, ShowFlag
+from protocol.messages import JobInfo, JobInfoResponse, UserJobsRequest
 from tests.client.test_sbatch import Submissions
 
 LISTED = [
@@ -95,3 +95,9 @@ def test_a_variable_that_says_no_leaves_its_switch_off(monkeypatch, value):
 def test_with_ctld_each_record_of_an_array_is_announced(capsys, words, told):
     assert scancel.run([*words, "-v", "7"], Listing) == 0
     assert capsys.readouterr().err.splitlines() == [f"scancel: Terminating job {each}" for each in told]
+
+
+def test_the_jobs_of_others_are_not_fetched_to_cancel_those_of_one_user():
+    controller = Listing()
+    assert scancel.run(["-u", "0"], lambda: controller) == 0
+    assert UserJobsRequest(0, int(ShowFlag.ALL | ShowFlag.LOCAL)) in controller.kept

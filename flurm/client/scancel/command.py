@@ -34,6 +34,7 @@ from protocol.messages import (
     KillJobsResponse,
     KillStep,
     StepId,
+    UserJobsRequest,
 )
 
 __all__ = ["OPTIONS", "run"]
@@ -206,10 +207,11 @@ def _signal(word: str | None) -> int:
 
 
 def _matching(request: Request, controller: Controller) -> list[JobInfo]:
+    flags, uid = int(ShowFlag.ALL | ShowFlag.LOCAL), request.options.get("user")
+    kind = MessageType.REQUEST_JOB_INFO if uid is None else MessageType.REQUEST_JOB_USER_INFO
+    asked = JobInfoRequest(show_flags=flags) if uid is None else UserJobsRequest(int(uid), flags)
     try:
-        asked = JobInfoRequest(show_flags=int(ShowFlag.ALL | ShowFlag.LOCAL))
         members = ([] if request.is_local else clusters.with_siblings(controller)) or [controller]
-        kind = MessageType.REQUEST_JOB_INFO
         found = federation.jobs_of(members, lambda each: each.fetch(JobInfoResponse, kind, asked).jobs)
     except Refused as error:
         raise CommandError(f"scancel: error: slurm_load_jobs error: {error}") from error
