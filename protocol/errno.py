@@ -1,7 +1,7 @@
 """Error numbers of Slurm and the text that its client programs print for each.
 
 Answers carry the bare number (RESPONSE_SLURM_RC); the client turns it into text. Numbers below 1000 are the system's
-own errno values.
+own errno values. One that a later release has given another meaning has a text for that, which is not Slurm's.
 """
 
 from __future__ import annotations
@@ -106,9 +106,9 @@ class Errno(IntEnum):
     ESLURM_DISABLED = 2037, "Requested operation is presently disabled"
     ESLURM_DEPENDENCY = 2038, "Job dependency problem"
     ESLURM_BATCH_ONLY = 2039, "Only batch jobs are accepted or processed"
-    ESLURM_LICENSES_UNAVAILABLE = 2040, "Current SwitchType does not permit arbitrary task distribution"
+    ESLURM_LICENSES_UNAVAILABLE = 2040, "The licenses are in use"
     ESLURM_TASKDIST_ARBITRARY_UNSUPPORTED = 2040
-    ESLURM_TAKEOVER_NO_HEARTBEAT = 2041, "Requested more tasks than available processors"
+    ESLURM_TAKEOVER_NO_HEARTBEAT = 2041, "No takeover without the heartbeat file"
     ESLURM_TASKDIST_REQUIRES_OVERCOMMIT = 2041
     ESLURM_JOB_HELD = 2042, "Job is in held state, pending scheduler release"
     ESLURM_INVALID_CRED_TYPE_CHANGE = 2043, "CredType change requires restart of all Slurm daemons to take effect"
@@ -137,9 +137,9 @@ class Errno(IntEnum):
     ESLURM_PORTS_INVALID = 2060, "Requires more ports than can be reserved"
     ESLURM_PROLOG_RUNNING = 2061, "PrologSlurmctld is still running"
     ESLURM_NO_STEPS = 2062, "Job steps can not be run on this cluster"
-    ESLURM_MISSING_WORK_DIR = 2063, "Invalid block state specified"
+    ESLURM_MISSING_WORK_DIR = 2063, "The job names no working directory"
     ESLURM_INVALID_BLOCK_STATE = 2063
-    ESLURM_STEPS_DRAINED = 2064, "Functionality not available with current block layout mode"
+    ESLURM_STEPS_DRAINED = 2064, "No step of the job runs or waits"
     ESLURM_INVALID_BLOCK_LAYOUT = 2064
     ESLURM_INVALID_BLOCK_NAME = 2065, "Invalid block name specified"
     ESLURM_INVALID_QOS = 2066, "Invalid qos specification"
@@ -337,7 +337,7 @@ class Errno(IntEnum):
     SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT = 5004, "Socket timed out on send/recv operation"
     SLURM_PROTOCOL_SOCKET_ZERO_BYTES_SENT = 5005, "Zero Bytes were transmitted or received"
     ESLURM_AUTH_CRED_INVALID = 6000, "Invalid authentication credential"
-    ESLURM_AUTH_EXPIRED = 6001, "Failed to open authentication public key"
+    ESLURM_AUTH_EXPIRED = 6001, "The credential has expired"
     ESLURM_AUTH_FOPEN_ERROR = 6001
     ESLURM_AUTH_NET_ERROR = 6002, "Failed to connect to authentication agent"
     ESLURM_AUTH_UNABLE_TO_SIGN = 6003, ""
@@ -466,9 +466,12 @@ class Errno(IntEnum):
 
 
 _TEXTS = {int(member): member.text for member in Errno if member.text}
+_NAMES = {int(member): member.name.partition("_")[2].replace("_", " ").capitalize() for member in Errno}
 
 
 def errno_text(number: int, otherwise: str = "") -> str:
-    """The text that a Slurm client prints for `number`; the system's own for its numbers, and `otherwise`, if
-    given, for those that have none."""
-    return _TEXTS.get(number) or (os.strerror(number) if 0 < number < 1000 else otherwise or f"Unknown error {number}")
+    """The text that a Slurm client prints for `number`; the system's own for its numbers. For one that has none
+    `otherwise`, if given, or else its name in words."""
+    if 0 < number < 1000:
+        return os.strerror(number)
+    return _TEXTS.get(number) or otherwise or _NAMES.get(number) or f"Unknown error {number}"

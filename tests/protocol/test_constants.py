@@ -15,6 +15,8 @@ from protocol.versions import Version
         (Errno.ESLURM_INVALID_JOB_ID, "Invalid job id specified"),
         (Errno.ESLURM_INVALID_PARTITION_NAME, "Invalid partition name specified"),
         (Errno.ESLURM_ACCESS_DENIED, "Access/permission denied"),
+        (Errno.ESLURM_INVALID_NODE_STATE_TRANSITION, "Invalid node state transition"),
+        (Errno.ESLURM_LICENSES_UNAVAILABLE, "The licenses are in use"),
         (22, "Invalid argument"),
         (123456, "Unknown error 123456"),
     ),
