@@ -145,6 +145,17 @@ def test_only_a_number_of_cpus_narrows_a_step_to_what_its_tasks_want():
     assert not step_of(cpus_per_task="4").flags & StepFlag.WHOLE
 
 
+@pytest.mark.parametrize("shape", ["sockets_per_node", "cores_per_socket", "threads_per_core", "extra_node_info"])
+def test_the_shape_of_a_node_counts_tasks_for_salloc_and_not_for_srun(shape):
+    options = {"nodes": "2", shape: "2"}
+    assert described(options, "job", [], Voice("salloc")).num_tasks == 4
+    assert described(options, "job", [], Voice("srun")).min_cpus == step_of(**options).num_tasks == 2
+
+
+def test_a_shape_down_to_its_threads_counts_tasks_for_srun_too():
+    assert step_of(nodes="2", extra_node_info="2:1:1").num_tasks == 4
+
+
 @pytest.mark.parametrize(("typed", "tasks"), [({"exclusive": None}, 4), ({"exclusive": "user"}, 1), ({}, 1)])
 def test_tasks_fill_a_job_of_their_own_only_where_it_has_whole_nodes(typed, tasks):
     got = wire.Allocation(job_id=7, node_list="n1", node_cnt=1, cpus_per_node=[4], cpu_count_reps=[1])

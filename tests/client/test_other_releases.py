@@ -57,6 +57,15 @@ def test_srun_runs_tasks_and_ends_with_them(slurm):
     assert (sorted(done.stdout.split()), done.exit) == (["0", "1"], 3)
 
 
+def test_a_shell_that_srun_starts_deals_its_tasks_in_blocks(slurm):
+    inner = "flurm srun --overlap -n4 sh -c 'echo $SLURM_PROCID$SLURMD_NODENAME'"
+    told = ours(slurm, "srun -N2 --exclusive -w n1,n2 env").splitlines()
+    variables = " ".join(each for each in told if each.startswith("SLURM_DIST"))
+    assert sorted(ours(slurm, f"salloc -N2 --exclusive -w n1,n2 env {variables} {inner}").split()) == [
+        "0n1", "1n1", "2n2", "3n2",
+    ]  # fmt: skip
+
+
 def test_what_22_05_cannot_say_of_a_node_is_said_in_a_later_version(slurm):
     ours(slurm, "scontrol update nodename=n2 state=drain reason=test resumeafter=999 instanceid=i-7", "root")
     shown = slurm.does("scontrol show node n2; scontrol update nodename=n2 state=resume")

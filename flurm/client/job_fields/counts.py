@@ -16,8 +16,10 @@ from protocol.constants import JobFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import JobDescription
 
-__all__ = ["put_counts"]
+__all__ = ["OF_SRUN", "put_counts"]
 
+OF_SRUN = "of_srun"
+"""Among the options where they are srun's: there sockets and cores count tasks only in a -B that names threads too."""
 _FACTORS = {"": 1, "k": 1024, "m": 1 << 20}
 _MOST_CPUS = 0xFFFD
 _SHAPE = ("sockets_per_node", "cores_per_socket", "threads_per_core")
@@ -63,6 +65,8 @@ def _implied(options: Options, least: int | None, most: int | None) -> int | Non
     if least is not None and most is not None and least < most:
         return None
     per_node = _number(options, "ntasks_per_node")
+    if per_node is None and OF_SRUN in options and not shape_of(options).threads:
+        return None
     if per_node is None and "extra_node_info" in options:
         shape = [each for each in shape_of(options) if each is not None]
         per_node = prod(shape) if shape else None

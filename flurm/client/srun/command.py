@@ -206,7 +206,8 @@ class _Srun:
         for part, job, request, first in zip(
             self._parts, self._jobs, requests, whole.first_tasks(layouts), strict=True
         ):
-            own = msgspec.structs.replace(layout, task_dist=request.task_dist)
+            # A shell in a job of its own hands the distribution on to all its steps: only one that was asked for.
+            own = msgspec.structs.replace(layout, task_dist=(request if "jobid" in part.options else job).task_dist)
             environment = self._environment(part, job, got[part.group]) | told
             environment |= step_variables(
                 request.step_id.step_id, own, self._inbox.port, "preserve_env" in part.options
