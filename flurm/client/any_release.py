@@ -250,6 +250,8 @@ def _as_of(version: int, record: Record | None) -> Record | None:
     if isinstance(record, JobDescriptionList):
         return JobDescriptionList([cast(JobDescription, _as_of(version, each)) for each in record.job_req_list])
     if version >= Version.V23_11 and isinstance(record, ReservationUpdate):
+        if record.core_cnts[1:]:  # of their sum the first node would get the most
+            raise Refused(Errno.ESLURM_NOT_SUPPORTED, "from Slurm 23.11 on CoreCnt is one number for all nodes")
         nodes, cores = sum(record.node_cnts) or record.node_cnt, sum(record.core_cnts) or record.core_cnt
         return msgspec.structs.replace(record, node_cnt=nodes, core_cnt=cores)
     if version < Version.V23_11 or not isinstance(record, JobDescription | StepCreateRequest):

@@ -96,7 +96,7 @@ class _Parser:
                 break
             if word.startswith("--"):
                 self._long(word[2:], words)
-            elif word.startswith("-") and word != "-":
+            elif word.startswith("-") and word != "-" and not self._is_debug_flag(word):
                 self._short(word[1:], words)
             else:
                 self.operands.append(word)
@@ -104,6 +104,10 @@ class _Parser:
                     self.operands += words
                     break
         return self.given, self.operands
+
+    def _is_debug_flag(self, word: str) -> bool:
+        """As in `scontrol setdebugflags -gres`."""
+        return self.program == "scontrol" and len(word) > 2 and "".join(self.operands[:1]).lower()[:9] == "setdebugf"
 
     def _long(self, text: str, words: list[str]) -> None:
         name, equals, value = text.partition("=")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.any_release import _as_of, _first_for
-from flurm.client.errors import CommandError
+from flurm.client.errors import CommandError, Refused
 from flurm.client.job_fields.row import View
 from flurm.client.layout import render
 from flurm.client.sacct import command as sacct
@@ -21,6 +21,7 @@ from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun.launch import launch_request
 from flurm.config.records import Config
+from flurm.config.show_fields import DEBUG_FLAGS
 from protocol.constants import (
     NO_VAL,
     NO_VAL16,
@@ -232,6 +233,9 @@ def sent_by_scontrol(line):
     [
         ("update job=7 extra=x", {"extra": "x"}, Version.V23_11),
         ("update job=7 mcslabel=lab", {"mcs_label": "lab"}, Version.V24_11),
+        ("update job=7 gres=gres/gpu:a:2,shard", {"tres_per_node": "gres:gpu:a:2,gres:shard"}, Version.V22_05),
+        ("update job=7 TresPerNode=gres/gpu:2", {"tres_per_node": "gres:gpu:2"}, Version.V22_05),
+        ("update job=7 TresPerJob=gres/gpu:2", {"tres_per_job": "gres:gpu:2"}, Version.V22_05),
         ("update job=7 clusters=a,b", {"clusters": "a,b"}, Version.V22_05),
         ("update partition=p MaxCPUsPerSocket=4", {"max_cpus_per_socket": 4}, Version.V23_11),
         ("update partition=p PowerDownOnIdle=yes", {"flags": PartitionFlag.PDOI}, Version.V23_11),
@@ -246,6 +250,23 @@ def sent_by_scontrol(line):
 def test_scontrol_changes_what_later_releases_have_in_a_version_that_can_say_it(line, fields, version):
     sent = sent_by_scontrol(line)
     assert ({name: getattr(sent, name) for name in fields}, _first_for(sent)) == (fields, version)
+
+
+def test_cores_for_each_node_are_not_sent_as_their_sum():
+    wish = change([Pair("nodes", "n[1-2]"), Pair("corecnt", "1,3")])
+    assert _as_of(Version.V22_05, wish).core_cnts == [1, 3]
+    with pytest.raises(Refused):
+        _as_of(Version.V24_11, wish)
+
+
+def test_cards_are_asked_for_as_newer_releases_show_them():
+    assert submitted("--gres=gres/gpu:2", "--wrap=true").tres_per_node == "gres:gpu:2"
+
+
+@pytest.mark.parametrize("line", ["setdebugflags -gres +steps", "-v setdebugf +steps -Gres -Q"])
+def test_a_debug_flag_that_is_taken_back_is_no_option(line):
+    sent = sent_by_scontrol(line)
+    assert (sent.debug_flags_plus, sent.debug_flags_minus) == (DEBUG_FLAGS["Steps"], DEBUG_FLAGS["Gres"])
 
 
 def test_a_jobs_age_is_reset_by_a_word_alone():

@@ -13,7 +13,12 @@ __all__ = ["FIELDS"]
 
 
 def _tres(given: str, kind: str) -> str:
-    return ",".join(each if each.startswith("gres:") else f"{kind}:{each}" for each in given.split(","))
+    items = given.replace("gres/", "gres:").split(",")
+    return ",".join(each if each.startswith("gres:") else f"{kind}:{each}" for each in items)
+
+
+def _changed(given: str, now_s: float) -> str:
+    return _tres(given, "gres") if given else ""
 
 
 @if_any
@@ -53,9 +58,10 @@ FIELDS = (
         squeue=Column("TRES_FREQ", write=or_na, words="tres-freq"),
         show=only("TresFreq")),
     JobField("tres_per_job", option=takes("gpus", "G", variable="SBATCH_GPUS"), read=_gpus,
+        update=Update("TresPerJ[ob]", _changed),
         squeue=Column("TRES_PER_JOB", write=or_na, words="tres-per-job"), show=only("TresPerJob")),
     JobField("tres_per_node", option=takes("gres", variable="SBATCH_GRES"), put=_put_gres,
-        update=Update("Gr[es]", lambda given, now_s: _tres(given, "gres") if given else ""),
+        update=Update("Gr[es] TresPerN[ode]", _changed),
         squeue=Column("TRES_PER_NODE", "b", or_na, words="gres tres-per-node", order=True),
         show=only("TresPerNode")),
     JobField("tres_per_node", option=takes("gpus_per_node", variable="SBATCH_GPUS_PER_NODE"), put=_put_gres),
