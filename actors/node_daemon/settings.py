@@ -93,7 +93,7 @@ def settings_of(
 
     A node that the configuration declares listens on the port declared for it, and with Slurm's config_overrides it
     registers what is declared. So does one that joins, which always has the processors that `joins_with` says. CPUs are
-    bound where jobs get this very machine's, and a site's slurm.conf wants it. Raises ConfigError for a bad line.
+    bound where the machine has those of the node, and a site's slurm.conf wants it. Raises ConfigError for a bad line.
     """
     hostname = socket.gethostname().partition(".")[0]
     name = config.slurmd.node_name or hostname
@@ -129,7 +129,7 @@ def settings_of(
         log_file=log_file,
         joins_with=joins_with,
         said=dynamic.settled,
-        core_cpus=inventory.core_cpus() if _binds(config, own) else (),
+        core_cpus=_core_cpus(config, own, name),
         shuts_down_on_reboot=config.shutdown_on_reboot,
         has_extern_steps=has_extern_steps(config),
         programs=programs_of(config),
@@ -139,16 +139,31 @@ def settings_of(
     )
 
 
-def _binds(config: Config, own: SlurmdConfig) -> bool:
-    """Whether tasks are bound to CPUs: where the site wants that, and the node's processors are the machine's. Nodes
-    with numbers of their own may share a machine, so for those it must have named the plugin."""
+def _core_cpus(config: Config, own: SlurmdConfig, name: str) -> tuple[tuple[int, ...], ...]:
+    """The CPUs of each core that the controller gives out; none where tasks are not bound. Nodes with numbers of their
+    own may share a machine, so for those the site must have named the plugin."""
     said = (own.cpus, own.sockets, own.cores_per_socket, own.threads_per_core)
+    machine, node = inventory.core_cpus(), config.node(name)
     if not config.task_plugin or config.task_plugin == "task/none":
-        return not (config.task_plugin or config.slurm_conf or any(said))
-    if not any(said):
-        return True
-    machine = inventory.hardware()
-    return said == (machine.cpus, machine.sockets, machine.cores_per_socket, machine.threads_per_core)
+        return () if config.task_plugin or config.slurm_conf or any(said) else machine
+    if any(said):
+        sockets, threads = own.sockets or 1, own.threads_per_core or 1
+        cores = sockets * (own.cores_per_socket or max((own.cpus or 1) // (sockets * threads), 1))
+        return _as_declared(machine, cores, threads)
+    if node is None:
+        return machine
+    threads = node.threads_per_core
+    return _as_declared(machine, max(node.sockets * node.cores_per_socket, node.cpus // threads), threads)
+
+
+def _as_declared(machine: tuple[tuple[int, ...], ...], cores: int, threads: int) -> tuple[tuple[int, ...], ...]:
+    """The machine's first cores; its threads in their order where it has fewer cores, as under a mere `CPUs=128`."""
+    cpus = [cpu for core in machine for cpu in core]
+    if cores * threads > len(cpus):
+        return ()
+    if cores <= len(machine):
+        return machine[:cores]
+    return tuple(tuple(cpus[core * threads : (core + 1) * threads]) for core in range(cores))
 
 
 def _resources(config: Config, name: str, hostname: str, gres: str | None) -> dict[str, Any]:

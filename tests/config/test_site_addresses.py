@@ -53,18 +53,22 @@ def test_a_node_registers_what_its_line_says_where_the_site_wants_that(lines, cp
     assert node(*lines).cpus == cpus
 
 
-@pytest.mark.parametrize(("sockets", "threads", "is_bound"), [(2, 1, True), (1, 1, False), (2, 2, False)])
-def test_a_line_that_overrides_the_machine_by_the_same_processors_keeps_tasks_bound(
-    monkeypatch, sockets, threads, is_bound
-):
-    cores = ((0,), (1,), (2,), (3,))
-    machine = inventory.Hardware(hostname="n1", arch="", os="", cpus=4, sockets=2, cores_per_socket=2)
-    monkeypatch.setattr(inventory, "core_cpus", lambda: cores)
-    monkeypatch.setattr(inventory, "hardware", lambda: machine)
-    line = f"NodeName=big Sockets={sockets} CoresPerSocket=2 ThreadsPerCore={threads} RealMemory=999999"
-    config = configured("SlurmdParameters=config_overrides", "TaskPlugin=task/affinity", line)
+@pytest.mark.parametrize("lines", [(), ("SlurmdParameters=config_overrides",)])
+@pytest.mark.parametrize(
+    ("declared", "cores"),
+    [
+        ("Sockets=1 CoresPerSocket=2 ThreadsPerCore=2", ((0, 2), (1, 3))),
+        ("Sockets=1 CoresPerSocket=2 ThreadsPerCore=1", ((0, 2), (1, 3))),
+        ("Sockets=1 CoresPerSocket=1 ThreadsPerCore=2", ((0, 2),)),
+        ("CPUs=4", ((0,), (2,), (1,), (3,))),
+        ("CPUs=8", ()),
+    ],
+)
+def test_tasks_are_bound_where_the_machine_has_the_processors_that_are_declared(monkeypatch, lines, declared, cores):
+    monkeypatch.setattr(inventory, "core_cpus", lambda: ((0, 2), (1, 3)))
+    config = configured(*lines, "TaskPlugin=task/affinity", f"NodeName=big {declared} RealMemory=999999")
     config = msgspec.structs.replace(config, slurmd=msgspec.structs.replace(config.slurmd, node_name="big"))
-    assert settings_of(config, own_uid=0).core_cpus == (cores if is_bound else ())
+    assert settings_of(config, own_uid=0).core_cpus == cores
 
 
 @pytest.mark.keys("SlurmdUser")
