@@ -30,6 +30,7 @@ from actors.node_daemon.lingering import LAUNCHES, LAUNCHES_OF_ONE_USER, Lingeri
 from actors.node_daemon.plugins import check_plugins, with_plugins
 from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.settings import LASTING, Settings, settings_of
+from actors.node_daemon.tree import Tree
 from actors.node_daemon.upkeep import Upkeep
 from flurm.bridge.users import ids_of
 from flurm.config import Config, ConfigError, authority_of, munge_key_path
@@ -238,6 +239,9 @@ class NodeDaemon:
         return structs.replace(asked, **{key: getattr(running, key) for key in LASTING})
 
     def _environment(self, settings: Settings, authority: Authority, listener: Listener) -> NodeEnvironment:
+        controllers = Controllers(
+            settings.controllers, authority.signer, settings.message_timeout_s, settings.connect_s
+        )
         return NodeEnvironment(
             settings=settings,
             authority=authority,
@@ -246,9 +250,8 @@ class NodeDaemon:
             launching=Lingering(settings.trusted_uids, LAUNCHES, LAUNCHES_OF_ONE_USER),
             ordering=Lingering(settings.trusted_uids),
             for_orders=threading.Semaphore(HANDLERS - 1),
-            controllers=Controllers(
-                settings.controllers, authority.signer, settings.message_timeout_s, settings.connect_s
-            ),
+            controllers=controllers,
+            tree=Tree(controllers, authority.signer),
             displays=Displays(authority.signer),
             started_s=int(time.time()),
             shutdown=self.request_stop,

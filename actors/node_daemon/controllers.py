@@ -1,7 +1,8 @@
 """The controllers of the cluster as a node daemon sees them: whom to ask first, and in which version.
 
 There is no negotiation on the wire: a controller closes the connection of whoever speaks a release that it does not
-know. Registration finds the version out, everything else uses what it found.
+know. Registration finds the version out, everything else uses what it found. A slurmctld is spoken to in its own
+release also where that is newer than `NEWEST_SPOKEN`: 26.05 mislabels the credentials of jobs with an older node.
 """
 
 from __future__ import annotations
@@ -13,18 +14,22 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from actors.node_daemon.settings import VERSIONS
+from actors.node_daemon.settings import NEWEST_SPOKEN, VERSIONS
 from flurm.net import rpc
+from protocol import versions
 from protocol.auth import FrameSigner
-from protocol.constants import MessageType
+from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.exchange import make_request
+from protocol.messages import BuildInfoResponse, LastUpdate
 from protocol.messages.replies import ReturnCode
 from protocol.schema import Record
+from protocol.versions import Version
 
 REFUSED_VERSION = (Errno.SLURM_PROTOCOL_VERSION_ERROR, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
 NOT_IN_CHARGE = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
 FIRST_RETRY_S = 0.2
+NO_MANAGER = "flurmd, the job's first node, manages no steps: under slurmctld do without enable_stepmgr and --stepmgr"
 
 Address = tuple[str, int]
 
@@ -45,6 +50,7 @@ class Controllers:
         self._lock = threading.Lock()
         self._order: list[Address] = []
         self._versions: dict[Address, int] = {}
+        self._is_slurms: dict[Address, bool] = {}
         self.heard_s = self.heard_monotonic_s = 0.0
         self.renew(addresses, timeout_s, connect_s)
 
@@ -65,6 +71,11 @@ class Controllers:
     def version_of(self, address: Address) -> int:
         """The version that a controller is addressed in."""
         return self._versions.get(address, VERSIONS[0])
+
+    @property
+    def is_slurmctld(self) -> bool:
+        """Whether the one that answered last is Slurm's."""
+        return any(self._is_slurms.get(each) or self.version_of(each) < NEWEST_SPOKEN for each in self.addresses[:1])
 
     def heard(self) -> None:
         """A controller has shown that it is there."""
@@ -91,9 +102,17 @@ class Controllers:
 
         return self._in_turn(ask)
 
-    def register(self, make: Callable[[int], Record]) -> rpc.Answer:
-        """As `call`, finding out which version each controller takes; `make(version)` gives the registration."""
-        return self._in_turn(lambda address: self._negotiate(address, make))
+    def register(self, make: Callable[[int], Record], *, anew: bool = False) -> rpc.Answer:
+        """As `call`, finding out which version each controller takes; `make(version)` gives the registration.
+        `anew`: a slurmctld may have been upgraded or replaced meanwhile, or have come out of standby."""
+
+        def ask(address: Address) -> rpc.Answer:
+            may_be_new = self._is_slurms.get(address, self.version_of(address) >= NEWEST_SPOKEN)
+            if address not in self._versions or (anew and may_be_new):
+                self._meet(address)
+            return self._negotiate(address, make)
+
+        return self._in_turn(ask)
 
     def _in_turn(self, ask: Callable[[Address], rpc.Answer]) -> rpc.Answer:
         failures: list[rpc.Unreachable] = []
@@ -113,6 +132,24 @@ class Controllers:
             self.heard()
             return answer
         raise rpc.Unreachable("; ".join(map(str, failures)) or "no controller is configured")
+
+    def _meet(self, address: Address) -> None:
+        """Learn whether it is a slurmctld, and of which release. FLURM's controller has no hash of its files."""
+        request = make_request(MessageType.REQUEST_BUILD_INFO, LastUpdate(), NEWEST_SPOKEN, self._signer, time.time())
+        try:
+            site = self._send(address, request).body
+        except rpc.NoAnswer:
+            return
+        if not isinstance(site, BuildInfoResponse):
+            return
+        self._is_slurms[address] = site.hash_val != NO_VAL
+        if not self._is_slurms[address]:
+            self._versions[address] = NEWEST_SPOKEN
+            return
+        known = (each for each in Version if versions.name(each) <= (site.version or ""))
+        self._versions[address] = max([NEWEST_SPOKEN, *known])
+        if "enable_stepmgr" in (site.slurmctld_params or "").lower():
+            log.error("jobs that begin on this node can run no steps", reason=NO_MANAGER)
 
     def _negotiate(self, address: Address, make: Callable[[int], Record]) -> rpc.Answer:
         known, msg_type = self._versions.get(address), MessageType.MESSAGE_NODE_REGISTRATION_STATUS

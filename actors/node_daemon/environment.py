@@ -11,6 +11,7 @@ from actors.node_daemon.controllers import Controllers
 from actors.node_daemon.displays import Displays
 from actors.node_daemon.lingering import Lingering
 from actors.node_daemon.settings import Settings
+from actors.node_daemon.tree import Tree
 from actors.node_daemon.upkeep import Upkeep
 from flurm.otp import Environment, SystemPort
 from protocol.auth import Authority
@@ -37,6 +38,7 @@ class NodeEnvironment(Environment):
     for_orders: threading.Semaphore
     """Held by a handler that waits for such an order itself: the others are left for pings."""
     controllers: Controllers
+    tree: Tree
     displays: Displays
     upkeep: Upkeep
     """The site's health check, and what reboots the node."""

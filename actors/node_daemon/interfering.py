@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import msgspec
+import structlog
 
 from actors.node_daemon import messages as m
+from actors.node_daemon import reports
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Response, code
 from actors.node_daemon.launching import facts_of, proven
@@ -14,10 +16,11 @@ from flurm.node.programs import JobFacts, epilog_environment
 from flurm.node.spec import SignalTarget
 from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType, Signal
 from protocol.errno import Errno
+from protocol.messages import UpdateJobMem
 from protocol.messages.job_control import JobNotify
 from protocol.messages.launch import KillJob, SignalTasks, SuspendStep
 
-__all__ = ["LONGEST_NOTICE", "notify", "signal_tasks", "suspend", "terminate"]
+__all__ = ["LONGEST_NOTICE", "keep_memory", "notify", "signal_tasks", "suspend", "terminate"]
 
 RESUME = 1
 LONGEST_NOTICE = 1 << 14
@@ -33,6 +36,8 @@ STATE_REASONS: dict[int, str] = {
     JobState.PREEMPTED: "DUE TO PREEMPTION",
 }
 """What a job's output says about its end, by the state that the controller has given it."""
+
+log = structlog.get_logger(__name__)
 
 
 def signal_tasks(exchange: Exchange, system: NodeSystem) -> Response:
@@ -63,7 +68,18 @@ def terminate(exchange: Exchange, system: NodeSystem) -> Response:
     request = _with_credential(m.Terminate(record.step_id.job_id, grace_s, reason, record.time), exchange, system)
     system.env.displays.close(request.job_id)
     fate = system.call(m.STEPS, request, CALL_TIMEOUT_S)
+    if msg_type == MessageType.REQUEST_ABORT_JOB and system.env.controllers.is_slurmctld:
+        return code(0)  # after any other answer it takes the node for one that does not respond
     return code(Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE if fate is m.Fate.GONE else 0)
+
+
+def keep_memory(exchange: Exchange, system: NodeSystem) -> Response:
+    """slurmctld 26.05 wants a running job to have less, and lets it begin no step until it is answered."""
+    record: UpdateJobMem = exchange.record
+    log.warning("the memory of a running job is not changed", job=record.step_id.job_id)
+    if record.notify_ctld:
+        system.cast(m.REPORTER, reports.memory_kept(record, system.env.settings.node_name))
+    return code(0)
 
 
 def suspend(exchange: Exchange, system: NodeSystem) -> Response:
@@ -120,7 +136,7 @@ def _with_credential(request: m.Terminate, exchange: Exchange, system: NodeSyste
     request = msgspec.structs.replace(request, next_run=credential.job_restart_cnt + (not is_requeued))
     if not settings.programs.epilog:
         return request
-    return _with_epilog(request, record, facts_of(credential, record, settings), settings)
+    return _with_epilog(request, record, facts_of(credential, record, settings, exchange.frame.version), settings)
 
 
 def _with_epilog(request: m.Terminate, record: KillJob, facts: JobFacts, settings: Settings) -> m.Terminate:

@@ -39,11 +39,14 @@ def launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
     if credential is None:
         return code(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
     job_id = credential.step_id.job_id
-    facts = facts_of(credential, record, settings)
+    facts = facts_of(credential, record, settings, exchange.frame.version)
     allocated_s = credential.ctime or int(time.time())
     if displays.is_wanted(record.x11, credential.job_hostlist, settings.node_name):
         system.env.displays.open(job_id, facts.uid, record)
     extern = _extern_step(credential, system)
+    if extern is not None:
+        step = msgspec.structs.replace(credential.step_id, step_id=extern.step_id)
+        system.env.tree.join(step, expand(credential.job_hostlist or ""), exchange.frame.version, settings)
     prolog = _prolog(facts, settings)
     request = m.Prepare(
         job_id, facts.restart_count, facts.uid, prolog, allocated_s, extern, facts.start_s, leader=facts.het_job_id
@@ -81,7 +84,7 @@ def launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
         log.error("launch refused", job=job_id, reason=str(error))
         return code(Errno.ESLURM_INVALID_GRES)
     allocated_s = credential.ctime or int(time.time())
-    facts = facts_of(credential, record, settings)
+    facts = facts_of(credential, record, settings, record.cred_version or exchange.frame.version)
     if stack := settings.programs.spank:
         spec = msgspec.structs.replace(spec, spank=wishes.of_batch(stack, spec, credential))
     request = m.Launch(
@@ -111,11 +114,13 @@ def proven(
     return body
 
 
-def facts_of(credential: CredentialBody, record: PrologLaunch | BatchLaunch | KillJob, settings: Settings) -> JobFacts:
-    """What the site's programs are told of the job that a request is about."""
+def facts_of(
+    credential: CredentialBody, record: PrologLaunch | BatchLaunch | KillJob, settings: Settings, version: int
+) -> JobFacts:
+    """What the site's programs are told of the job that a request is about; `version` is the credential's."""
     return from_wire.job_facts(
         credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name,
-        control=record.spank_job_env, het_job_id=record.het_job_id,
+        control=record.spank_job_env, het_job_id=record.het_job_id, version=version,
     )  # fmt: skip
 
 

@@ -159,7 +159,8 @@ class Registrar(GenServer[NodeEnvironment]):
                     joins=state.joins,
                     status=int(state.status),
                     unheard=state.unheard,
-                )
+                ),
+                anew=state.joins,
             )
         except (rpc.Unreachable, ProtocolError, OtpError) as error:
             self._retry_later(str(error), state)

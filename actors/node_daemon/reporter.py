@@ -21,12 +21,14 @@ import structlog
 from actors.node_daemon import messages as m
 from actors.node_daemon.controllers import Controllers, refusal, retry_delay_s, return_code
 from actors.node_daemon.environment import NodeEnvironment
+from actors.node_daemon.tree import PATIENCE_S, Tree
 from flurm.net import rpc
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.threads import pool
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
+from protocol.messages.steps import StepComplete
 
 SENDERS = 4
 LAST_RETRY_S = 15.0
@@ -116,7 +118,7 @@ class Reporter(GenServer[NodeEnvironment]):
 
     def _send(self, job_id: int, state: State) -> None:
         report, pid, system = state.waiting[job_id][0], self.pid, self.system
-        state.senders.submit(lambda: system.info(pid, deliver(report, state.controllers)))
+        state.senders.submit(lambda: system.info(pid, deliver(report, state.controllers, system.env.tree)))
 
     def _settled(self, job_id: int, state: State) -> None:
         line = state.waiting[job_id]
@@ -145,9 +147,11 @@ class Reporter(GenServer[NodeEnvironment]):
         self.send_after(delay_s, ("retry", job_id))
 
 
-def deliver(report: m.Report, controllers: Controllers) -> Delivered:
+def deliver(report: m.Report, controllers: Controllers, tree: Tree) -> Delivered:
     """Try once; runs in a thread of the reporter."""
     try:
+        if isinstance(report.record, StepComplete) and tree.tell_above(report.record, PATIENCE_S):
+            return Delivered(report.job_id, True)
         answer = controllers.call(report.msg_type, report.record)
     except rpc.NoAnswer as error:
         return Delivered(report.job_id, report.msg_type in WANTS_NO_ANSWER, str(error))

@@ -6,6 +6,8 @@ from actors.node_daemon import messages as m
 from actors.node_daemon.usage import gathered
 from flurm.node.spec import StepEnded, StepKey
 from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType, NodeStateFlag
+from protocol.errno import Errno
+from protocol.messages import ResponseUpdateJobMem, UpdateJobMem
 from protocol.messages.common import StepId
 from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
@@ -93,6 +95,14 @@ def prolog_complete(job_id: int, node_name: str, return_code: int = 0) -> m.Repo
     """REQUEST_COMPLETE_PROLOG: the job may start here, or may not."""
     record = PrologComplete(job_id=job_id, step_id=_whole_job(job_id), node_name=node_name, prolog_rc=int(return_code))
     return m.Report(job_id, "prolog", MessageType.REQUEST_COMPLETE_PROLOG, record)
+
+
+def memory_kept(asked: UpdateJobMem, node_name: str) -> m.Report:
+    """RESPONSE_UPDATE_JOB_MEM: the job has here what it had."""
+    record = ResponseUpdateJobMem(
+        asked.step_id, node_name, asked.job_mem_per_node, return_code=Errno.ESLURM_NOT_SUPPORTED
+    )
+    return m.Report(asked.step_id.job_id, "memory", MessageType.RESPONSE_UPDATE_JOB_MEM, record)
 
 
 def _whole_job(job_id: int) -> StepId:

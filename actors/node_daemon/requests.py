@@ -26,7 +26,7 @@ from actors.node_daemon import (
     whose,
 )
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import return_code
+from actors.node_daemon.controllers import NO_MANAGER, return_code
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response, code
 from actors.node_daemon.registrar import REGISTER
@@ -47,6 +47,7 @@ from protocol.messages import Allocation, AllocationInfoRequest
 from protocol.messages.common import StepId
 from protocol.messages.launch import ForwardData
 from protocol.messages.nodes import RebootRequest
+from protocol.messages.replies import ReturnCodeText
 from protocol.messages.steps import StepPids, StepStat
 
 log = structlog.get_logger(__name__)
@@ -132,13 +133,23 @@ def _watch_steps(exchange: Exchange, system: NodeSystem) -> Response:
 
 def _hand_on_an_end(exchange: Exchange, system: NodeSystem) -> Response:
     """A slurmd below this node in a step's tree (`flurm.core.jobs.step_tree`) tells its end. Nothing of it is kept
-    here: unless the answer is that a controller has it, slurmd asks again, and after four seconds goes there itself."""
-    frame = exchange.frame
+    here: unless the answer is that a controller or the node above has it, slurmd asks again, and after four seconds
+    goes to the controller itself."""
+    frame, tree = exchange.frame, system.env.tree
+    is_taken = False if tree.is_early(exchange.record) else tree.tell_above(exchange.record)
+    if is_taken is not None:
+        return code(0 if is_taken else Errno.ESLURMD_JOB_NOTRUNNING)
     try:
         number = return_code(system.env.controllers.call(frame.msg_type, exchange.record, frame.version))
     except (rpc.Unreachable, ProtocolError):
         number = None
     return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if number is None else number)
+
+
+def _manage_nothing(exchange: Exchange, system: NodeSystem) -> Response:
+    """slurmctld has sent a command here, as to the manager of its job's steps."""
+    log.warning("request refused", message=exchange.frame.msg_type, uid=exchange.identity.uid, reason=NO_MANAGER)
+    return Response(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(Errno.ESLURM_NOT_SUPPORTED, NO_MANAGER))
 
 
 def _status(exchange: Exchange, system: NodeSystem) -> Response:
@@ -228,9 +239,13 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_KILL_PREEMPTED: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
     MessageType.REQUEST_ABORT_JOB: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
     MessageType.REQUEST_SUSPEND_INT: Served(interfering.suspend, Who.CONTROLLER),
+    MessageType.REQUEST_UPDATE_JOB_MEM: Served(interfering.keep_memory, Who.CONTROLLER),
     MessageType.REQUEST_JOB_NOTIFY: Served(interfering.notify, Who.OWNER),
     MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Served(_watch_steps, Who.ANYBODY, lasts=True),  # it checks the owner
     MessageType.REQUEST_STEP_COMPLETE: Served(_hand_on_an_end, Who.DAEMON, lasts=True),
+    MessageType.REQUEST_JOB_STEP_CREATE: Served(_manage_nothing, Who.ANYBODY),
+    MessageType.REQUEST_HET_JOB_ALLOC_INFO: Served(_manage_nothing, Who.ANYBODY),
+    MessageType.REQUEST_JOB_SBCAST_CRED: Served(_manage_nothing, Who.ANYBODY),
     MessageType.REQUEST_DAEMON_STATUS: Served(_status, Who.ANYBODY),
     MessageType.REQUEST_JOB_STEP_STAT: Served(_step_stat, Who.OWNER, lasts=True),
     MessageType.REQUEST_JOB_STEP_PIDS: Served(_step_stat, Who.OWNER, lasts=True),

@@ -104,6 +104,8 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
         version=record.cred_version or exchange.frame.version,
     )  # fmt: skip
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
+    nodes = expand(credential.step_hostlist or "")
+    system.env.tree.join(credential.step_id, nodes, exchange.frame.version, settings, record.stepmgr)
     request = m.Launch(looked_up(spec), credential.ctime, prolog, waits)
     timeout_s = CALL_TIMEOUT_S + (ANSWERS_WITHIN_S if waits else 0)
     if record.flags & LaunchFlag.LOCAL_IO:  # no srun attends it

@@ -5,8 +5,12 @@ import pytest
 from actors.node_daemon.controllers import Controllers, refusal
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
-from protocol.constants import MessageType
-from protocol.messages import BatchComplete
+from protocol.constants import NO_VAL, MessageType
+from protocol.errno import Errno
+from protocol.messages import BatchComplete, BuildInfoResponse, ReturnCode
+from protocol.versions import Version
+from tests.node_daemon.controller import kill
+from tests.thorough import thorough_only
 
 
 @pytest.mark.parametrize(("failure", "different"), [(rpc.Unreachable, 1), (rpc.NotConnected, 3)])
@@ -22,6 +26,24 @@ def test_a_report_that_a_controller_may_yet_read_goes_on_under_its_name(monkeypa
     with pytest.raises(rpc.Unreachable):
         controllers.call(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, BatchComplete(job_id=7))
     assert (len(sent), len(set(sent))) == (3, different)
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("hash_val", "spoken", "aborted"),
+    [(7, Version.V26_05, 0), (NO_VAL, Version.V24_11, Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE)],
+    ids=["slurmctld", "flurm"],
+)
+def test_a_slurmctld_is_addressed_in_its_release_and_answered_as_by_slurmd(stopped_cluster, hash_val, spoken, aborted):
+    cluster, site = stopped_cluster, BuildInfoResponse(hash_val=hash_val, version="26.05.5")
+    cluster.controller.answers = lambda heard: (
+        (MessageType.RESPONSE_BUILD_INFO, site)
+        if heard.msg_type == MessageType.REQUEST_BUILD_INFO
+        else (MessageType.RESPONSE_SLURM_RC, ReturnCode())
+    )
+    cluster.start()
+    assert cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS).version == spoken
+    assert cluster.node.code(MessageType.REQUEST_ABORT_JOB, kill(7)) == aborted
 
 
 def test_a_refusal_is_logged_in_words():
