@@ -32,6 +32,7 @@ from protocol.messages import (
     SelectedStep,
     StepId,
     SubmitResponse,
+    UserJobsRequest,
     WillRunResponse,
 )
 from protocol.schema import Record
@@ -177,7 +178,7 @@ class Holder(Submissions):
 
     def ask(self, msg_type, record=None, *, address=None, version=None):
         """Jobs are listed; whatever else is asked is kept."""
-        if isinstance(record, JobInfoRequest):
+        if isinstance(record, JobInfoRequest | UserJobsRequest):
             return JobInfoResponse(jobs=self.jobs)
         if msg_type is MessageType.REQUEST_FED_INFO:
             return DbFederation()
