@@ -90,12 +90,17 @@ def narrowed(shape: Shape, layout: Layout, most_nodes: int, most_switches: int) 
     return msgspec.structs.replace(demand, most_switches=most_switches)
 
 
-def unavailable(shape: Shape, idle: Free, now_s: int) -> Verdict | None:
-    """The verdict for a shape that even an idle cluster could not serve now: nodes are out of service, or reserved."""
+def unavailable(shape: Shape, idle: Free, now_s: int, told: dict[int, Verdict]) -> Verdict | None:
+    """The verdict for a shape that even an idle cluster could not serve now: nodes are out of service, or reserved.
+
+    `told` keeps it by the nodes that are missing: thousands of names take long to spell, and many shapes miss the same.
+    """
     demand, end_s, needed = shape.demand, now_s + shape.duration_s, shape.demand.required or shape.eligible
     if (missing := needed & ~idle.usable) and not fits_when_idle(demand, idle.layout, shape.eligible & idle.usable):
-        names = compress(idle.layout.names_in(missing))
-        return Verdict(Reason.NODE_NOT_AVAIL, f"{Reason.NODE_NOT_AVAIL}, UnavailableNodes:{names}", missing=names)
+        if missing not in told:
+            names, reason = compress(idle.layout.names_in(missing)), Reason.NODE_NOT_AVAIL
+            told[missing] = Verdict(reason, f"{reason}, UnavailableNodes:{names}", missing=names)
+        return told[missing]
     met, untouched = (
         [each for each in shape.fence.met(now_s, end_s) if each.nodes & needed],
         shape.eligible & idle.usable,

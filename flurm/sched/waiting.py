@@ -35,6 +35,7 @@ class Waiting:
         self._promised: Counter[object] = Counter()
         self._tried: Counter[object] = Counter()
         self._short_of_nodes: set[str] = set()
+        self._told: dict[int, Verdict] = {}
         self._counts = bool(rules.most_tried or rules.most_of_a_partition or rules.most_of_a_user)
 
     @cached_property
@@ -61,7 +62,8 @@ class Waiting:
     ) -> Verdict:
         """Why it waits, and until when."""
         if not shape.is_looked_into:
-            shape.is_looked_into, shape.unavailable = True, shapes.unavailable(shape, self.idle, self._timeline.now_s)
+            shape.is_looked_into = True
+            shape.unavailable = shapes.unavailable(shape, self.idle, self._timeline.now_s, self._told)
         name, found = shape.partition.name, shape.unavailable
         lane = name, shape.reservation
         if found is not None and found.reservation is None:

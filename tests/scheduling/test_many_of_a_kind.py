@@ -154,3 +154,15 @@ def test_tasks_that_wait_in_records_of_their_own_are_not_each_tried_in_every_pas
         return made
 
     assert calls(110) - calls(10) < 100 * 40
+
+
+def test_a_pass_spells_the_nodes_that_are_out_of_service_once_for_all_that_wait_for_them():
+    def calls(nodes, kinds):
+        site = Site(nodes=nodes, cpus=1)
+        site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names=f"n[1-{nodes}]", state="drain", reason="upgrade"))
+        jobs = [site.submit(time_limit_min=minutes) for minutes in range(1, kinds + 1)]
+        made = calls_of(site.wait)
+        assert site.reason(jobs[-1]).startswith("ReqNodeNotAvail, UnavailableNodes:n[1-")
+        return made
+
+    assert calls(100, 12) - calls(100, 2) < 1.2 * (calls(4, 12) - calls(4, 2))
