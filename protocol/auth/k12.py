@@ -10,7 +10,7 @@ from functools import lru_cache
 
 from protocol.native import core
 
-__all__ = ["DIGEST_SIZE", "body_digest"]
+__all__ = ["DIGEST_SIZE", "body_digest", "forget_bodies"]
 
 DIGEST_SIZE = 32
 
@@ -25,6 +25,11 @@ def body_digest(msg_type: int, body: bytes) -> bytes:
     if known is None or known[0] is not body:
         known = _large[msg_type] = (body, _digest(msg_type, body))
     return known[1]
+
+
+def forget_bodies() -> None:
+    """Let go of the large bodies whose digests are remembered: no other large one may ever take their place."""
+    _large.clear()
 
 
 _TINY = 4

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 import struct
+import sys
+import threading
 from dataclasses import replace
 
 import pytest
@@ -36,6 +38,7 @@ from flurm.core.records.jobs import (
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_all
 from flurm.core.records.ties import Tie
+from protocol.auth.k12 import body_digest
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType, ShowFlag
 from protocol.messages import JobDescription, JobInfo, JobInfoRequest, ReturnCode, UserJobsRequest
@@ -222,6 +225,26 @@ def test_only_jobs_that_have_changed_are_packed_again(packed):
     assert body[20:] == b"".join(plain(cluster, [cluster.jobs[each] for each in sorted(cluster.jobs)], NEWEST, 0))
 
 
+def test_who_asks_for_a_listing_that_is_being_made_waits_for_it_and_holds_up_no_other(packed, monkeypatch):
+    cluster, kept, bodies, forms = with_jobs(5), KeptForms(), [], moulds.Moulds.forms
+
+    def list_all():
+        bodies.append(kept.all_jobs(cluster, NEWEST, 0, 5, 0, NAMES))
+
+    def interrupted(*given):
+        if second.ident is None:
+            second.start()
+            second.join(0.05)
+            kept.all_jobs(cluster, NEWEST, 0, 5, 0, NAMES, View(user_id=12345))
+        return forms(*given)
+
+    second = threading.Thread(target=list_all)
+    monkeypatch.setattr(moulds.Moulds, "forms", interrupted)
+    list_all()
+    second.join()
+    assert (len(packed), bodies[0]) == (5, bodies[1])
+
+
 def test_listings_of_many_views_take_no_more_than_those_of_a_few():
     cluster, kept = with_jobs(5), KeptForms()
     for number in range(20):
@@ -240,6 +263,14 @@ def test_a_listing_is_forgotten_when_nobody_asks_or_its_jobs_are_gone():
     kept.all_jobs(cluster, NEWEST, 0, 5, 0, NAMES)
     kept.sweep(cluster.with_(jobs=Map()))
     assert kept.size == 0
+
+
+def test_the_last_large_listing_that_was_signed_is_let_go_by_the_next_sweep():
+    body = bytes(1 << 20)
+    before = sys.getrefcount(body)
+    body_digest(MessageType.RESPONSE_JOB_INFO, body)
+    KeptForms().sweep(sent.cluster())
+    assert sys.getrefcount(body) == before
 
 
 def test_a_client_hears_of_a_change_that_was_asked_for_before_its_listing_and_committed_after_it():

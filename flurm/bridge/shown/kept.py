@@ -2,17 +2,20 @@
 
 What is kept holds while what it was made from beside the jobs (partitions, settings, registry, the order and size of
 the nodes) is equal, so a reconfiguration that changes none of that costs nothing. Readers in many threads share one
-`KeptForms` without a lock: every access is one dict operation on values that are never changed in place, and two
-threads that make the same listing at the same time merely do it twice.
+`KeptForms`: every access is one dict operation on values that are never changed in place. Those who want the same
+listing take turns, since a first one may take seconds: made side by side, it would take that long for each of them.
 
 As long as no job changes a listing is given again as the very same bytes, time included: it says as of when it is true,
-and a client that brings that time back learns that nothing changed. So it is neither copied nor hashed again.
+and a client that brings that time back learns that nothing changed. So it is not copied again, and hashed only once
+between two sweeps.
 """
 
 from __future__ import annotations
 
+import threading
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import filterfalse
@@ -25,6 +28,8 @@ from flurm.bridge.shown.news import News, of_jobs, of_nodes, of_partitions
 from flurm.bridge.shown.which_jobs import in_listing_order, is_revoked, unhidden
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.threads import waiting
+from protocol.auth.k12 import forget_bodies
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 
@@ -120,6 +125,7 @@ class KeptForms:
     def __init__(self) -> None:
         self._variants: dict[tuple[int, int], _Variant] = {}
         self._listings: dict[tuple[_Variant, View], _Kept] = {}
+        self._turns: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
         self.news, self.node_news, self.partition_news = News(of_jobs), News(of_nodes), News(of_partitions)
 
     def all_jobs(
@@ -131,18 +137,20 @@ class KeptForms:
         One that was given within the second of the last change is not given again with that second, or its client would
         be sent the same list again and again.
         """
-        variant, changed_s = self._variant(cluster, version, show_flags), self.news.changed_s(cluster, now_s)
-        kept = self._listings.get((variant, view))
-        if kept is None or kept.table() is not cluster.jobs:
-            jobs = list(unhidden(cluster, view.jobs(cluster), show_flags, view.closed))
-            pack = partial(variant.moulds.forms, cluster, user_name)
-            listing = listing_of(jobs, now_s, backfill_s, pack, kept.listing if kept else None)
-        elif kept.listing.backfill_s != backfill_s or kept.listing.now_s <= changed_s:
-            listing = kept.listing.told_at(now_s, backfill_s)
-        else:
-            listing = kept.listing
-        self._listings.pop((variant, view), None)
-        self._listings[variant, view] = _Kept(listing, weakref.ref(cluster.jobs))
+        changed_s = self.news.changed_s(cluster, now_s)
+        with self._turn((version, show_flags, view)):
+            variant = self._variant(cluster, version, show_flags)
+            kept = self._listings.get((variant, view))
+            if kept is None or kept.table() is not cluster.jobs:
+                jobs = list(unhidden(cluster, view.jobs(cluster), show_flags, view.closed))
+                pack = partial(variant.moulds.forms, cluster, user_name)
+                listing = listing_of(jobs, now_s, backfill_s, pack, kept.listing if kept else None)
+            elif kept.listing.backfill_s != backfill_s or kept.listing.now_s <= changed_s:
+                listing = kept.listing.told_at(now_s, backfill_s)
+            else:
+                listing = kept.listing
+            self._listings.pop((variant, view), None)
+            self._listings[variant, view] = _Kept(listing, weakref.ref(cluster.jobs))
         self._keep_within_bounds(cluster)
         return listing.body
 
@@ -162,11 +170,23 @@ class KeptForms:
                 self._listings.pop(key, None)
         for variant in self._variants.copy().values():
             variant.moulds = Moulds(*variant.key)
+        forget_bodies()
 
     @property
     def size(self) -> int:
         """How many forms are kept."""
         return sum(len(kept.listing.jobs) for kept in self._listings.copy().values())
+
+    @contextmanager
+    def _turn(self, wanted: object) -> Iterator[None]:
+        lock = self._turns.setdefault(wanted, threading.Lock())
+        if not lock.acquire(blocking=False):
+            with waiting():
+                lock.acquire()
+        try:
+            yield
+        finally:
+            lock.release()
 
     def _keep_within_bounds(self, cluster: Cluster) -> None:
         room = MOST_FORMS * len(cluster.jobs)
