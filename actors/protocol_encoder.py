@@ -1,6 +1,6 @@
 """Protocol encoder: owns the kept wire forms of records.
 
-Infos    "sweep": drop listings that nobody asks for, or whose jobs are gone
+Infos    "sweep": drop listings that nobody asks for, or whose jobs are gone; give back the heap after a large purge
 Continue "populate": fill the acceptor pool; the encoder is the last to start, so decoder and forms are there
 Calls    "status" -> dict
 Effects  publishes the term "kept": a job's bytes are packed once per version and copied into the next listing
@@ -13,8 +13,10 @@ from typing import Any
 from actors.environment import ControllerEnvironment
 from flurm.bridge.shown.kept import KeptForms
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
+from flurm.portable import kernel
 
 SWEEP_S = 30.0
+MANY_JOBS = 2000
 
 
 class ProtocolEncoder(GenServer[ControllerEnvironment]):
@@ -42,8 +44,17 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
             if cluster is not None:
                 with self.system.env.failures.of("kept forms of jobs"):
                     state.sweep(cluster)
+                    _give_back(state, len(cluster.jobs))
             self.send_after(SWEEP_S, "sweep")
         return NoReply(state)
 
     def format_status(self, state: KeptForms) -> Any:
         return {"forms": state.size}
+
+
+def _give_back(kept: KeptForms, jobs: int) -> None:
+    """What a rush has freed stays resident otherwise. Not at every sweep: threads that want memory wait meanwhile."""
+    kept.most_jobs = max(kept.most_jobs, jobs)
+    if kept.most_jobs - jobs >= max(jobs, MANY_JOBS):
+        kept.most_jobs = jobs
+        kernel.give_back_heap()

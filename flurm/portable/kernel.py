@@ -12,8 +12,8 @@ from flurm.portable import IS_LINUX
 
 __all__ = [
     "TELLS_MEMORY",
-    "adopt_orphans", "bind_cpus", "end_with_parent", "forbid_tracing", "is_clock_kept", "leave_keyring",
-    "limit_files_of", "missing_address_space", "spare_address_space",
+    "adopt_orphans", "bind_cpus", "end_with_parent", "forbid_tracing", "give_back_heap", "is_clock_kept",
+    "leave_keyring", "limit_files_of", "missing_address_space", "spare_address_space",
 ]  # fmt: skip
 
 TELLS_MEMORY = resource.RLIMIT_RSS if IS_LINUX else None
@@ -60,6 +60,12 @@ def spare_address_space() -> None:
     """Under `ulimit -v`, has threads share their heap: glibc sets 64 MiB aside for each, gigabytes in a controller."""
     if IS_LINUX and resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY and hasattr(_libc, "mallopt"):
         _libc.mallopt(_M_ARENA_MAX, 1)
+
+
+def give_back_heap() -> None:
+    """Returns the free pages of the heap, which glibc keeps for the very threads that have used them."""
+    if IS_LINUX and hasattr(_libc, "malloc_trim"):
+        _libc.malloc_trim(0)
 
 
 def missing_address_space(size: int, threads: int) -> int:

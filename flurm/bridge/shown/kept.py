@@ -126,6 +126,8 @@ class KeptForms:
         self._variants: dict[tuple[int, int], _Variant] = {}
         self._listings: dict[tuple[_Variant, View], _Kept] = {}
         self._turns: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
+        self.most_jobs = 0
+        """That a sweep has seen since the heap was last given back."""
         self.news, self.node_news, self.partition_news = News(of_jobs), News(of_nodes), News(of_partitions)
 
     def all_jobs(
