@@ -3,6 +3,9 @@
 There is no negotiation on the wire: a controller closes the connection of whoever speaks a release that it does not
 know. Registration finds the version out, everything else uses what it found. A slurmctld is spoken to in its own
 release also where that is newer than `NEWEST_SPOKEN`: 26.05 mislabels the credentials of jobs with an older node.
+
+What is found holds for all controllers, since a report may reach a backup before a registration. It is looked at anew
+with every registration: Slurm's controller and FLURM's may take each other's place while this daemon runs.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from protocol import versions
 from protocol.auth import FrameSigner
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno, errno_text
+from protocol.errors import ProtocolError
 from protocol.exchange import make_request
 from protocol.messages import BuildInfoResponse, LastUpdate
 from protocol.messages.replies import ReturnCode
@@ -49,8 +53,8 @@ class Controllers:
         self._signer = signer
         self._lock = threading.Lock()
         self._order: list[Address] = []
-        self._versions: dict[Address, int] = {}
-        self._is_slurms: dict[Address, bool] = {}
+        self._version: int | None = None
+        self._has_hash = False
         self.heard_s = self.heard_monotonic_s = 0.0
         self.renew(addresses, timeout_s, connect_s)
 
@@ -59,7 +63,6 @@ class Controllers:
         with self._lock:
             known = [address for address in self._order[:1] if address in addresses]
             self._order = known + [address for address in addresses if address not in known]
-            self._versions = {address: self._versions[address] for address in self._order if address in self._versions}
             self.timeout_s, self._connect_s = timeout_s, connect_s
 
     @property
@@ -68,14 +71,15 @@ class Controllers:
         with self._lock:
             return tuple(self._order)
 
-    def version_of(self, address: Address) -> int:
-        """The version that a controller is addressed in."""
-        return self._versions.get(address, VERSIONS[0])
+    @property
+    def version(self) -> int:
+        """The version that they are addressed in."""
+        return self._version or NEWEST_SPOKEN
 
     @property
     def is_slurmctld(self) -> bool:
-        """Whether the one that answered last is Slurm's."""
-        return any(self._is_slurms.get(each) or self.version_of(each) < NEWEST_SPOKEN for each in self.addresses[:1])
+        """Whether they are Slurm's."""
+        return self._has_hash or self.version < NEWEST_SPOKEN
 
     def heard(self) -> None:
         """A controller has shown that it is there."""
@@ -91,7 +95,7 @@ class Controllers:
         unanswered: dict[int, bytes] = {}
 
         def ask(address: Address) -> rpc.Answer:
-            spoken = version or self.version_of(address)
+            spoken = version or self.version
             request = unanswered.get(spoken) or make_request(msg_type, record, spoken, self._signer, time.time())
             try:
                 return self._send(address, request)
@@ -102,14 +106,11 @@ class Controllers:
 
         return self._in_turn(ask)
 
-    def register(self, make: Callable[[int], Record], *, anew: bool = False) -> rpc.Answer:
-        """As `call`, finding out which version each controller takes; `make(version)` gives the registration.
-        `anew`: a slurmctld may have been upgraded or replaced meanwhile, or have come out of standby."""
+    def register(self, make: Callable[[int], Record]) -> rpc.Answer:
+        """As `call`, finding out which version the controller takes; `make(version)` gives the registration."""
 
         def ask(address: Address) -> rpc.Answer:
-            may_be_new = self._is_slurms.get(address, self.version_of(address) >= NEWEST_SPOKEN)
-            if address not in self._versions or (anew and may_be_new):
-                self._meet(address)
+            self._meet(address)
             return self._negotiate(address, make)
 
         return self._in_turn(ask)
@@ -135,24 +136,26 @@ class Controllers:
 
     def _meet(self, address: Address) -> None:
         """Learn whether it is a slurmctld, and of which release. FLURM's controller has no hash of its files."""
-        request = make_request(MessageType.REQUEST_BUILD_INFO, LastUpdate(), NEWEST_SPOKEN, self._signer, time.time())
+        spoken = min(self.version, NEWEST_SPOKEN)
+        request = make_request(MessageType.REQUEST_BUILD_INFO, LastUpdate(), spoken, self._signer, time.time())
         try:
             site = self._send(address, request).body
-        except rpc.NoAnswer:
+        except (rpc.NoAnswer, ProtocolError) as error:
+            log.debug("controller does not say what it is", address=address, reason=str(error))
             return
         if not isinstance(site, BuildInfoResponse):
             return
-        self._is_slurms[address] = site.hash_val != NO_VAL
-        if not self._is_slurms[address]:
-            self._versions[address] = NEWEST_SPOKEN
+        self._has_hash = site.hash_val != NO_VAL
+        if not self._has_hash:
+            self._version = NEWEST_SPOKEN
             return
         known = (each for each in Version if versions.name(each) <= (site.version or ""))
-        self._versions[address] = max([NEWEST_SPOKEN, *known])
+        self._version = max([spoken, *known])
         if "enable_stepmgr" in (site.slurmctld_params or "").lower():
             log.error("jobs that begin on this node can run no steps", reason=NO_MANAGER)
 
     def _negotiate(self, address: Address, make: Callable[[int], Record]) -> rpc.Answer:
-        known, msg_type = self._versions.get(address), MessageType.MESSAGE_NODE_REGISTRATION_STATUS
+        known, msg_type = self._version, MessageType.MESSAGE_NODE_REGISTRATION_STATUS
         for version in (known,) if known else VERSIONS:
             try:
                 answer = self._send(address, make_request(msg_type, make(version), version, self._signer, time.time()))
@@ -161,9 +164,9 @@ class Controllers:
                 continue
             if answer.frame.version != version or return_code(answer) in REFUSED_VERSION[:1]:
                 continue
-            self._versions[address] = version
+            self._version = version
             return answer
-        self._versions.pop(address, None)
+        self._version = None
         raise rpc.Unreachable(f"{address[0]}:{address[1]} takes no version that is spoken here")
 
     def _send(self, address: Address, request: bytes) -> rpc.Answer:

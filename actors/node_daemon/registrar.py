@@ -160,7 +160,6 @@ class Registrar(GenServer[NodeEnvironment]):
                     status=int(state.status),
                     unheard=state.unheard,
                 ),
-                anew=state.joins,
             )
         except (rpc.Unreachable, ProtocolError, OtpError) as error:
             self._retry_later(str(error), state)
@@ -174,8 +173,7 @@ class Registrar(GenServer[NodeEnvironment]):
             self._retry_later(refusal(code), state)
             return
         if not state.registered or state.failures:
-            address = state.controllers.addresses[0]
-            version = state.controllers.version_of(address)
+            address, version = state.controllers.addresses[0], state.controllers.version
             log.info("registered", controller=f"{address[0]}:{address[1]}", version=hex(version), jobs=len(steps))
         if state.joins and state.settings.partitions:
             self.send_after(SETTLED_S, PARTITIONS)
