@@ -167,6 +167,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   share of its memory (`flurm.core.nodes.registration`); an invalid one is not resumed, unless it is powered down or
   FUTURE, and is valid once it is made FUTURE (`flurm.core.nodes.ordered_states`);
 - a failing node keeps its reason when a job's script fails (`flurm.core.jobs.lifecycle`);
+- a trigger's program is told `n[9-10]` for `n9,n10` (`flurm.core.around.triggers`);
 - a job ages within the limits of all its associations (`flurm.core.policy.priority`);
 - a user who sets a priority is told that it may not last (`flurm.core.jobs.updates`); a change that is made in spite of
   such an answer is made for single tasks too (`flurm.core.jobs.on_target`);

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flurm.core.places.names import BadNodeList, compress, expand, node_mask
+from protocol.hostlist import fold
 from tests.sched.builders import cluster_of
 
 
@@ -32,3 +33,9 @@ def test_names_become_a_mask_of_the_nodes():
     assert node_mask(cluster, None) == 0
     with pytest.raises(KeyError):
         node_mask(cluster, "n9")
+
+
+@given(st.lists(st.sampled_from(["n0", "n8", "n9", "n10", "n11", "n08", "n09", "n99", "n099", "n100", "g9", "login"])))
+def test_names_are_folded_as_on_the_wire(names):
+    assert compress(names) == fold(names)
+    assert expand(compress(names)) == names

@@ -57,6 +57,15 @@ def test_nodes_that_go_down_together_are_told_together_and_once():
     assert told(w) == []
 
 
+@pytest.mark.parametrize(("version", "names"), [(1, "n9,n[10-11]"), (2, "n[9-11]")])
+def test_nodes_with_numbers_of_two_lengths_are_told_in_one_bracket(version, names):
+    w = World(nodes=11)
+    w.cluster = w.cluster.with_(machine_version=version)
+    setting(w, trigger(K.DOWN))
+    node(w, "n[9-11]", "down")
+    assert told(w) == [names]
+
+
 def test_a_permanent_trigger_stays():
     w = World(nodes=2)
     setting(w, trigger(K.DOWN, permanent=True))

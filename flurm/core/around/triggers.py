@@ -9,6 +9,8 @@ A trigger that ran is gone unless it is permanent. Its program is run by `flurm.
 trigger, with the nodes, the job or the event as its last argument.
 """
 
+from itertools import groupby
+
 from flurm.core.around.programs import TRIGGER, decide
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import ClearTriggers, ControllerEvent, RunTriggers, SetTrigger
@@ -178,7 +180,7 @@ def _matched(cluster: Cluster, trigger: Trigger, events: TriggerEvents, now_s: i
         if trigger.kind & events.other & kind:
             return word
     if trigger.kind & TriggerKind.IDLE and (idle := _idle(cluster, trigger, now_s)):
-        return compress(idle)
+        return _spelt(cluster, idle)
     return _of_nodes(cluster, trigger, events, _watched(trigger))
 
 
@@ -188,7 +190,13 @@ def _of_nodes(cluster: Cluster, trigger: Trigger, events: TriggerEvents, among: 
         for name in (events.nodes if among is None else among)
         if events.nodes.get(name, 0) & trigger.kind & _OF_NODES and name in cluster.nodes
     ]
-    return compress(sorted(found, key=lambda name: cluster.nodes[name].index)) if found else None
+    return _spelt(cluster, sorted(found, key=lambda name: cluster.nodes[name].index)) if found else None
+
+
+def _spelt(cluster: Cluster, names: list[str]) -> str:
+    """The first release begins a new bracket where the numbers get another length."""
+    runs = [names] if cluster.machine_version >= 2 else [list(run) for _, run in groupby(names, len)]
+    return ",".join(map(compress, runs))
 
 
 def _named(trigger: Trigger) -> set[str] | None:

@@ -120,29 +120,26 @@ def _expand_range(piece: str, entry: str) -> list[str]:
 
 def compress(names: list[str] | tuple[str, ...]) -> str:
     """The bracket form of names in their order: runs that differ in their trailing number fold."""
-    folded: list[tuple[str, list[tuple[int, int]], int]] = []
+    folded: list[tuple[str, list[list[str]]]] = []
     for name in names:
         match = re.fullmatch(r"(.*?)([0-9]{1,18})", name, re.DOTALL)
         if match is None:
-            folded.append((name, [], 0))
+            folded.append((name, []))
             continue
         prefix, digits = match.groups()
-        number, width = int(digits), len(digits)
-        if folded and folded[-1][0] == prefix and folded[-1][1] and folded[-1][2] == width:
-            ranges = folded[-1][1]
-            if ranges[-1][1] + 1 == number:
-                ranges[-1] = (ranges[-1][0], number)
-            else:
-                ranges.append((number, number))
+        if not (folded and folded[-1][0] == prefix and (ranges := folded[-1][1])):
+            folded.append((prefix, [[digits, digits]]))
+        elif digits == str(int(ranges[-1][1]) + 1).zfill(len(ranges[-1][0])):
+            ranges[-1][1] = digits
         else:
-            folded.append((prefix, [(number, number)], width))
+            ranges.append([digits, digits])
     return ",".join(_fold(*entry) for entry in folded)
 
 
-def _fold(prefix: str, ranges: list[tuple[int, int]], width: int) -> str:
+def _fold(prefix: str, ranges: list[list[str]]) -> str:
     if not ranges:
         return prefix
-    pieces = [f"{low:0{width}d}" if low == high else f"{low:0{width}d}-{high:0{width}d}" for low, high in ranges]
+    pieces = [low if low == high else f"{low}-{high}" for low, high in ranges]
     if len(pieces) == 1 and "-" not in pieces[0]:
         return prefix + pieces[0]
     return f"{prefix}[{','.join(pieces)}]"
