@@ -148,7 +148,9 @@ def show_output(name: str, controller: Controller, say: Callable[[str], None], *
             reason = "its nodes are being made ready" if is_early else jobs.reason(job)
             has_reason = reason != "None"  # the scheduler has yet to look at it
             if reason != said and (has_reason or not follows):
-                say(f"job {name} waits" + f": {(said := reason)}" * has_reason)
+                is_stuck = follows and jobs.reason_word(job.state_reason) in _STUCK
+                does = "will not start by itself" if is_stuck else "waits"
+                say(f"job {name} {does}" + f": {(said := reason)}" * has_reason)
         if not follows and jobs.is_pending(job):
             _tell_of_last_run(job, say)
         for stream in STREAMS:

@@ -65,6 +65,12 @@ def test_a_wait_that_would_never_end_by_itself_says_so_once(answering):
     assert said == ["job 7 will not start by itself: DependencyNeverSatisfied"]
 
 
+def test_so_does_a_run_that_would_never_begin(answering):
+    said, too_large = [], waits(JobReason.PART_CONFIG)
+    following.show_output("7", answering(waits(JobReason(1)), too_large, too_large, OVER), said.append, follows=True)
+    assert said == ["job 7 waits: Priority", "job 7 will not start by itself: PartitionConfig"]
+
+
 def test_a_hold_is_called_as_squeue_calls_it(answering):
     said, held = [], replace(waits(JobReason.HELD_USER), state_desc="launch failed requeued held")
     list(following.end_of(["7"], answering(held, OVER), said.append))
