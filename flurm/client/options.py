@@ -39,6 +39,8 @@ class Option(NamedTuple):
     longs: tuple[str, ...]
     argument: Argument = Argument.NONE
     variable: str = ""
+    apart: tuple[str, ...] = ()
+    """Optional arguments that count in the next word too."""
 
 
 def flag(dest: str, short: str = "", *longs: str, variable: str = "") -> Option:
@@ -51,9 +53,9 @@ def takes(dest: str, short: str = "", *longs: str, variable: str = "") -> Option
     return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.REQUIRED, variable)
 
 
-def maybe(dest: str, short: str = "", *longs: str, variable: str = "") -> Option:
+def maybe(dest: str, short: str = "", *longs: str, variable: str = "", apart: tuple[str, ...] = ()) -> Option:
     """An option whose argument may be left out."""
-    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, variable)
+    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, variable, apart)
 
 
 DOCUMENTS = (maybe("json"), maybe("yaml"))
@@ -115,7 +117,7 @@ class _Parser:
         full = next(each for each in option.longs if each.startswith(name))
         if equals and option.argument is Argument.NONE:
             raise self._error(f"option '--{full}' doesn't allow an argument")
-        if not equals and option.argument is Argument.REQUIRED:
+        if not equals and (option.argument is Argument.REQUIRED or "".join(words[:1]).lower() in option.apart):
             if not words:
                 raise self._error(f"option '--{full}' requires an argument")
             equals, value = "=", words.pop(0)

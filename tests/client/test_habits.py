@@ -382,3 +382,13 @@ def test_what_is_said_to_a_closed_stderr_fails_nothing_behind_a_script_of_bash(t
 def test_no_socket_takes_the_place_of_an_input_that_was_closed():
     code = "import os, socket, flurm.utf8; flurm.utf8.speak_utf8(); kept = socket.socket(); os.read(0, 1)"
     assert subprocess.run(["/bin/sh", "-c", '"$@" <&-', "-", sys.executable, "-c", code], check=False).returncode == 0
+
+
+@pytest.mark.parametrize("word", ["yes", "No"])
+def test_whether_to_kill_on_an_invalid_dependency_may_stand_in_the_next_word(word, tmp_path):
+    plain, with_it = tmp_path / "plain", tmp_path / "with"
+    plain.write_text("#!/bin/sh\n")
+    with_it.write_text(f"#!/bin/sh\n#SBATCH --kill-on-invalid-dep {word}\n")
+    meant = submitted(f"--kill-on-invalid-dep={word}", str(plain)).bitflags
+    assert submitted("--kill-on-invalid-dep", word, str(plain)).bitflags == meant
+    assert submitted(str(with_it)).bitflags == meant

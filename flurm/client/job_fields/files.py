@@ -164,7 +164,7 @@ FIELDS = (
     JobField("container_id", squeue=Column("CONTAINERID", since=Version.V23_11)),
     JobField("cronspec", squeue=Column("CRON_JOB", write=lambda spec: "Yes" if spec else "No"),
         show=line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
-    JobField("bitflags", option=maybe("kill_on_invalid_dep"), read=_end_for_dependency,
+    JobField("bitflags", option=maybe("kill_on_invalid_dep", apart=("yes", "no")), read=_end_for_dependency,
         show=line("KillOInInvalidDependent", _dependency_part)),
     JobField("bitflags", option=flag("spread_job", variable="SBATCH_SPREAD_JOB"), read=always(JobFlag.SPREAD_JOB)),
     JobField("bitflags", option=flag("use_min_nodes", variable="SBATCH_USE_MIN_NODES"),
