@@ -14,6 +14,7 @@ import fcntl
 import ipaddress
 import json
 import os
+import select
 import shutil
 import signal
 import subprocess
@@ -21,8 +22,6 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-
-from tests.descriptors import readable
 
 HOME = Path("/mnt/docker")
 PATIENCE_S = 240
@@ -97,7 +96,7 @@ class Container:
         if pid := self.pid:
             handle = os.pidfd_open(pid)
             signal.pidfd_send_signal(handle, signal.SIGTERM)
-            if not readable([handle], PATIENCE_S):
+            if not select.select([handle], [], [], PATIENCE_S)[0]:
                 sys.exit(f"{self.name} does not end")
         if Path(f"/run/netns/{self.name}").exists():
             for number, _ in enumerate(self.service.get("networks", ())):
