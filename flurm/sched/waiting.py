@@ -61,10 +61,7 @@ class Waiting:
         self, job: Job, shape: Shape, least_priority: int, closed_at: ClosedAt | None, ignored: Container[int] = ()
     ) -> Verdict:
         """Why it waits, and until when."""
-        if not shape.is_looked_into:
-            shape.is_looked_into = True
-            shape.unavailable = shapes.unavailable(shape, self.idle, self._timeline.now_s, self._told)
-        name, found = shape.partition.name, shape.unavailable
+        name, found = shape.partition.name, self._unavailable(shape)
         lane = name, shape.reservation
         if found is not None and found.reservation is None:
             if lane in self.blocked or shape.demand.required or name in self._short_of_nodes:
@@ -84,29 +81,43 @@ class Waiting:
             return found
         return self._promise(job, shape, found, closed_at, ignored) if self._deserves(job, least_priority) else found
 
-    def verdict_together(self, job: Job, every: list[Shape]) -> Verdict:
-        """Why the parts of a heterogeneous job wait, which block all their lanes; they are promised one moment."""
+    def verdict_together(self, parts: list[Job], every: list[Shape]) -> Verdict:
+        """Why the parts of a heterogeneous job wait; they are promised one moment. They block all their lanes, unless
+        a reservation is in the way of one."""
         timeline, eligible = self._timeline, [shape.eligible for shape in every]
         unfenced = [dataclasses.replace(shape, fence=Fence(shape.fence.own)) for shape in every]
         if together.places(unfenced, eligible, self.idle, timeline.now_s) is None:
             return Verdict(Reason.RESOURCES, "The nodes in service have no room for all parts at once")
         lanes = {(shape.partition.name, shape.reservation) for shape in every}
-        found = BEHIND if lanes <= self.blocked else Verdict(Reason.RESOURCES, blocks=True)
-        self.blocked |= lanes
-        self.blocked_nodes |= reduce(or_, eligible)
-        if all(self._promised[lane, None] >= self._depth for lane in lanes):
+        if (found := self._unavailable_to_a_part(parts, every)) is None:
+            found = BEHIND if lanes <= self.blocked else Verdict(Reason.RESOURCES, blocks=True)
+            self.blocked |= lanes
+            self.blocked_nodes |= reduce(or_, eligible)
+        if all(self._promised[lane, found.reservation] >= self._depth for lane in lanes):
             return found
-        self._promised.update((lane, None) for lane in lanes)
+        self._promised.update((lane, found.reservation) for lane in lanes)
         widest, longest_s = max(every, key=lambda e: e.demand.cpus), max(each.duration_s for each in every)
         for at_s, _, then, window in timeline.chances(widest.demand, widest.eligible, longest_s, fence=widest.fence):
             if any(shape.fence.is_over(at_s) for shape in every):
                 break
             if places := together.places(every, eligible, window, at_s):
                 for shape, place in zip(every, places, strict=True):
-                    timeline.promise(job.id, at_s, shape.duration_s, place, then)
+                    timeline.promise(parts[0].id, at_s, shape.duration_s, place, then)
                     then.take(place)
                 return msgspec.structs.replace(found, start_s=at_s)
         return found
+
+    def _unavailable(self, shape: Shape) -> Verdict | None:
+        if not shape.is_looked_into:
+            shape.is_looked_into = True
+            shape.unavailable = shapes.unavailable(shape, self.idle, self._timeline.now_s, self._told)
+        return shape.unavailable
+
+    def _unavailable_to_a_part(self, parts: list[Job], every: list[Shape]) -> Verdict | None:
+        for part, shape in zip(parts, every, strict=True):
+            if (found := self._unavailable(shape)) is not None:
+                return msgspec.structs.replace(found, part=part.id)
+        return None
 
     def _deserves(self, job: Job, least_priority: int) -> bool:
         least_age_s = self._rules.least_age_s
