@@ -44,7 +44,7 @@ def facts_of(cluster: Cluster, job: Job) -> Facts:
         "job_name": job.script.name,
         "state": job.state.name,
         "batch": "yes" if info.batch_flag else "no",
-        "constraints": job.spec.features,
+        "constraints": job.features,
         "reservation_name": job.spec.reservation,
         "wc_key": job.spec.wckey,
         "@submit": job.submit_s,

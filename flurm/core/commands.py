@@ -233,6 +233,8 @@ class Start(Record, frozen=True):
     """Where it makes do with less than it would like (--time-min)."""
     licenses: str | None = None
     """Where it has left a choice."""
+    is_preferred: bool = False
+    """The nodes are of its --prefer."""
 
 
 class Preemption(Record, frozen=True):

@@ -16,13 +16,14 @@ for all its `parts` at once. What makes that fast are `shapes`, and what passes 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import product
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
-from flurm.core.places.features import is_expression
+from flurm.core.jobs.preferences import as_preferred, is_as_preferred
 from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -226,11 +227,17 @@ class Pass:
         """Start the job in the first of its partitions and reservations where it fits; else the verdict that tells
         most. It is promised nothing before it has tried them all, or it would be in its own way."""
         spec, tries = job.spec, list[tuple[str, Verdict | NoRoom]]()
-        for name in spec.partitions if len(spec.partitions) == 1 else partitions_to_try(self.cluster, job):
+        names = spec.partitions if len(spec.partitions) == 1 else partitions_to_try(self.cluster, job)
+        preferred, tier = as_preferred(job) if len(names) > 1 else None, None
+        for name in names:
             if (partition := self._partitions.get(name)) is None:
                 continue
+            if preferred is not None and partition.priority_tier != tier:
+                tier = partition.priority_tier
+                if self._starts_in_tier(preferred, task_id, names, tier):
+                    return None
             for drawing in () if spec.reservation else self._calendar.magnetic:
-                if self._try_in(job, task_id, partition, drawing.name) is None:
+                if self._try_in(job, task_id, partition, drawing.name, insists=False) is None:
                     return None
             for reservation in names_in(spec) if spec.reservation else (None,):
                 found = self._try_in(job, task_id, partition, reservation)
@@ -245,17 +252,27 @@ class Pass:
                 best = replace(verdict, partition=name) if is_other else verdict
         return best or Verdict(Reason.PARTITION_DOWN)
 
+    def _starts_in_tier(self, job: Job, task_id: int | None, names: Iterable[str], tier: int) -> bool:
+        """On free nodes of any of these partitions that has the tier."""
+        equals = [each for each in map(self._partitions.__getitem__, names) if each.priority_tier == tier]
+        unnamed = [*(each.name for each in self._calendar.magnetic), None]
+        reservations = names_in(job.spec) or unnamed
+        return any(self._try_in(job, task_id, *at, insists=False) is None for at in product(equals, reservations))
+
     def _wait(self, job: Job, lack: NoRoom) -> Verdict:
         shape = self._to_wait_for(job.spec, *lack)
         closed_at, ignored = self._screen.closed_to(shape), self._preemptor.not_waited_for(job, shape)
         return self._waiting.verdict(job, shape, lack.standing.least_priority, closed_at, ignored)
 
-    def _try_in(self, job: Job, task_id: int | None, partition: Partition, reservation: str | None) -> Tried:
+    def _try_in(
+        self, job: Job, task_id: int | None, partition: Partition, reservation: str | None, *, insists: bool = True
+    ) -> Tried:
+        """Where it does not insist it takes what is free, and neither preempts nor waits."""
         choice = choose_licenses([job], lambda way: self._screen.prepare(way[0], partition, reservation))
         if isinstance(choice, Verdict):
             return choice
         (job,), (shape, standing) = choice
-        return self._settled_for(job, shape) or self._find_a_place(job, task_id, shape, standing)
+        return self._settled_for(job, shape) or self._find_a_place(job, task_id, shape, standing, insists=insists)
 
     def _settled_for(self, job: Job, shape: Shape) -> Verdict | None:
         """What its like were told, unless it may preempt."""
@@ -263,7 +280,9 @@ class Pass:
             return None
         return shape.settled
 
-    def _find_a_place(self, job: Job, task_id: int | None, shape: Shape, standing: Standing) -> Tried:
+    def _find_a_place(
+        self, job: Job, task_id: int | None, shape: Shape, standing: Standing, *, insists: bool = True
+    ) -> Tried:
         if (shape.partition.name, shape.reservation) in self._waiting.blocked and not self._waiting.may_overtake(
             job, shape
         ):
@@ -272,15 +291,15 @@ class Pass:
             return BEHIND
         if shape.settled is None:
             over = None
-            for way in self._ways(job.spec, shape, standing):
+            for asking, way in self._ways(job, shape, standing):
                 if (allocation := self._place_now(way)) is not None:
-                    over = self._start_within_limits(job, task_id, way, standing, allocation)
+                    over = self._start_within_limits(asking, task_id, way, standing, allocation)
                     if over is None or not job.spec.prefer:
                         return over
             if over is not None:
                 return over
-        if shape.reservation is not None and not job.spec.reservation:
-            return BEHIND  # it was only drawn there
+        if not insists:
+            return BEHIND
         room = self._preemptor.room_for(job, shape, self._candidates(shape)) if self._may_preempt else None
         if room is None:
             return self._prospects.bar(job, shape, standing) or NoRoom(shape, standing)
@@ -296,30 +315,33 @@ class Pass:
         self._note_start(job, task_id, shape, room.allocation)
         return None
 
-    def _ways(self, spec: JobSpec, shape: Shape, standing: Standing) -> Iterable[Shape]:
-        """On nodes that it would rather have (--prefer); as it is; until something is in the way (--time-min)."""
-        if (spec.time_min_min or spec.deadline_s) and shape.duration_s < YEAR_S:
-            spec = spec.with_(time_limit_min=shape.duration_s // 60)
-        if spec.prefer and is_expression(spec.prefer, is_accepted=True):
-            yield self._screen.shape_of(
-                spec.with_(features=spec.prefer), shape.partition, standing, shape.reservation, 0
-            )
-        yield shape
+    def _ways(self, job: Job, shape: Shape, standing: Standing) -> Iterable[tuple[Job, Shape]]:
+        """For all its time, then until something is in the way (--time-min); each first on the nodes it prefers."""
+        spec, preferred = job.spec, as_preferred(job)
+        if preferred is not None:
+            is_cut = (spec.time_min_min or spec.deadline_s) and shape.duration_s < YEAR_S
+            whole = shape.duration_s // 60 if is_cut else spec.time_limit_min
+            yield preferred, self._timed(preferred.spec, whole, shape, standing)
+        yield job, shape
         if spec.time_min_min and self.depth:
             starts_s = [each.start_s for each in self.timeline.promises] + [
                 s for s, _ in shape.fence.windows(self.now_s)
             ]
             for minutes in sorted({(each - self.now_s) // 60 for each in starts_s}, reverse=True):
                 if spec.time_min_min <= minutes < shape.duration_s // 60:
-                    shorter, switches = spec.with_(time_limit_min=minutes), shape.demand.most_switches
-                    yield self._screen.shape_of(shorter, shape.partition, standing, shape.reservation, switches)
+                    for each in filter(None, (preferred, job)):
+                        yield each, self._timed(each.spec, minutes, shape, standing)
+
+    def _timed(self, spec: JobSpec, minutes: int | None, like: Shape, standing: Standing) -> Shape:
+        """The request for so long, in the place of another shape."""
+        spec = spec.with_(time_limit_min=minutes)
+        return self._screen.shape_of(spec, like.partition, standing, like.reservation, like.demand.most_switches)
 
     def _to_wait_for(self, spec: JobSpec, shape: Shape, standing: Standing) -> Shape:
         """Among reservations, a place for its --time-min: else later jobs would take the room before the next one."""
         if not (spec.time_min_min and self.depth and shape.fence.others):
             return shape
-        least = spec.with_(time_limit_min=min(spec.time_min_min, shape.duration_s // 60))
-        return self._screen.shape_of(least, shape.partition, standing, shape.reservation, shape.demand.most_switches)
+        return self._timed(spec, min(spec.time_min_min, shape.duration_s // 60), shape, standing)
 
     def _candidates(self, shape: Shape) -> int:
         candidates = (
@@ -353,8 +375,9 @@ class Pass:
         by = "Backfill" if (name, reservation) in self._waiting.blocked else "Main"
         minutes = shape.duration_s // 60 if job.spec.time_min_min and shape.duration_s < YEAR_S else None
         chosen = job.spec.licenses if job.spec.license_choice else None
+        place, is_preferred = shape.owned(allocation), is_as_preferred(job.spec)
         self.starts.append(
-            Start(job.id, shape.owned(allocation), name, task_id, by, job.revision, reservation, minutes, chosen)
+            Start(job.id, place, name, task_id, by, job.revision, reservation, minutes, chosen, is_preferred)
         )
 
 

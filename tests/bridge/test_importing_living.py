@@ -212,7 +212,7 @@ def test_a_job_that_runs_has_its_choices_again_when_it_is_requeued():
     known = kept({"details_features": "a", "details_prefer": "big", "features_use": 2}, partition="debug,long,gone")
     job = taken([running(70000, partition="long", features="big")], saved=known).cluster.jobs[70000]
     assert (job.partition, job.spec.partitions) == ("long", ("debug", "long"))
-    assert (job.spec.features, job.spec.prefer) == ("a", "big")
+    assert (job.spec.features, job.spec.prefer, job.features) == ("a", "big", "big")
 
 
 def test_memory_that_was_not_asked_for_follows_the_partition():

@@ -90,7 +90,7 @@ OF_A_JOB = {
     "preparing": SMALL,
     "prolog_taken": SMALL,
     **dict.fromkeys(("prolog_run", "epilog_run", "mails_sent", "revision"), SMALL),
-    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir"), (False, True)),
+    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir", "got_preferred"), (False, True)),
     "heard_by": ("", "ctl1@ctl1"),
 }  # fmt: skip
 

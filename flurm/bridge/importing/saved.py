@@ -104,6 +104,7 @@ def with_course(job: Job, record: JobRecord, partitions: Container[str]) -> Job:
         spec = spec.with_(partitions=named)
     if details.features_use == _USES_PREFER:
         spec = spec.with_(features=details.details_features, prefer=details.details_prefer)
+        job = job.with_(got_preferred=True)
     is_warned = record.warn_flags & WARN_SENT and not job.is_pending
     return job.with_(spec=spec, warned_s=job.end_s if is_warned else job.warned_s)
 

@@ -78,7 +78,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_CLUSTER_NAME": cluster.settings.cluster_name,
         "SLURM_JOB_ACCOUNT": spec.account or "(null)",
         "SLURM_JOB_COMMENT": script.comment,
-        "SLURM_JOB_CONSTRAINTS": spec.features,
+        "SLURM_JOB_CONSTRAINTS": job.features,
         "SLURM_JOB_END_TIME": job.end_s or None,
         "SLURM_JOB_EXCLUSIVE": _exclusive_word(job, cluster),
         "SLURM_JOB_EXTRA": script.extra,

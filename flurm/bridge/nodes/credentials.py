@@ -101,7 +101,7 @@ def _body(
     body.job_alias_list = aliases(cluster, job)
     body.job_gres_list = gres.of_job(job, cluster)
     body.job_comment = as_given(script.comment)
-    body.job_constraints = spec.features
+    body.job_constraints = job.features
     body.job_extra = as_given(script.extra)
     body.job_licenses = spec.licenses
     body.job_reservation = spec.reservation

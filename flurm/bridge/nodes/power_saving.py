@@ -95,7 +95,7 @@ def _told_of(job: Job, cluster: Cluster, resumed: set[str]) -> dict[str, object]
     return {
         "extra": job.script.extra,
         "job_id": job.id,
-        "features": job.spec.features,
+        "features": job.features,
         "nodes": nodes,
         "nodes_alloc": fold(job.node_names),
         "nodes_resume": nodes,

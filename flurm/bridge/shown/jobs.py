@@ -345,7 +345,7 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
         return
     allocation, partition = job.allocation, job.partition
     held = tres.given(cluster, job.spec, partition, allocation)
-    info.partition = partition
+    info.partition, info.features, info.prefer = partition, job.features, None
     info.num_cpus, info.max_cpus, info.billable_tres = held[CPU], 0, held[BILLING]
     info.num_nodes = lingering(job).bit_count() or held[NODE]
     if not job.spec.num_tasks:

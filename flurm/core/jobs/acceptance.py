@@ -5,7 +5,7 @@ What can never run is refused; what merely cannot run now is accepted and waits,
 
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs import dependencies, entitlement, futile
+from flurm.core.jobs import dependencies, entitlement, futile, preferences
 from flurm.core.jobs.defaults import lacks_its_least_time, misses_its_deadline, partition_names
 from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
@@ -46,8 +46,10 @@ def _check_wishes(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     spec = command.spec
     if spec.prefer and not may_prefer(cluster, spec.prefer):
         return Rejected(Refusal.INVALID_PREFER)
-    if spec.batch_features and (
-        not may_require(cluster, spec.batch_features) or not names_in(spec.batch_features) <= names_in(spec.features)
+    if spec.batch_features and not (
+        may_require(cluster, spec.batch_features)
+        and names_in(spec.batch_features) <= names_in(spec.features)
+        and preferences.suits_its_script(spec)
     ):
         return Rejected(Refusal.BATCH_CONSTRAINT)
     out_of_reach = command.strict and misses_its_deadline(cluster, spec, max(command.now_s, spec.begin_s))

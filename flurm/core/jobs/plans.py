@@ -170,6 +170,7 @@ def _start(cluster: Cluster, job: Job, start: Start, plan: ApplyPlan) -> tuple[C
         scheduled_by=start.by,
         planned_nodes=0,
         allocation=start.allocation,
+        got_preferred=start.is_preferred,
         node_names=batch_host.names_of(cluster, job.spec, start.allocation),
         launch="wanted",
         preparing=start.allocation.node_mask if cluster.settings.awaits_prologs and cluster.machine_version >= 2 else 0,

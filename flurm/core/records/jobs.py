@@ -436,6 +436,8 @@ class Job(Record, frozen=True):
     """Of this run; those of a node in the order in which they were sent."""
     prolog_taken: Mask = EMPTY
     """Those of `preparing` whose slurmd has the order. It would answer a second one with "over", at once."""
+    got_preferred: bool = False
+    """The nodes of its last start were chosen by its --prefer."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
@@ -512,6 +514,11 @@ class Job(Record, frozen=True):
     def possible_partitions(self) -> tuple[str, ...]:
         """All that it waits in, or the one that it has got."""
         return self.spec.partitions if self.state is JobState.PENDING and self.spec.partitions else (self.partition,)
+
+    @property
+    def features(self) -> str | None:
+        """What its nodes were chosen by; its --constraint while it has none."""
+        return self.spec.prefer if self.got_preferred and self.allocation is not None else self.spec.features
 
     @property
     def is_launched(self) -> bool:
