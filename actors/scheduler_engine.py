@@ -26,12 +26,14 @@ from actors.names import CONSENSUS, PLUGIN_SUP, QUEUE_MANAGER, STATE_MANAGER
 from actors.sched_plugin import BUILT_IN
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.users import groups_of
-from flurm.core.commands import Reckon
+from flurm.core.commands import ApplyPlan, Reckon
+from flurm.core.effects import Planned
 from flurm.core.records.cluster import Cluster
 from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
 from flurm.sched import reckoning
 from flurm.sched.admission import admitted, that_complete
+from flurm.sched.pieces import first_piece
 from flurm.sched.selection import FIFO, Selection
 from flurm.sched.verdict import Plan
 
@@ -110,6 +112,8 @@ class State(msgspec.Struct):
     """Of the cycle that it is `waiting` for, if that was put off until then."""
     failing: Failing = msgspec.field(default_factory=Failing)
     statistics: Statistics = msgspec.field(default_factory=Statistics)
+    rest: ApplyPlan | None = None
+    """Of the plan of which it is `proposing` a piece."""
 
 
 class SchedulerEngine(GenServer[ControllerEnvironment]):
@@ -166,8 +170,10 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                 self._reckon(state)
                 if not state.proposing and self.monotonic_s() >= state.resume_unasked_s:
                     self._cycle(state)
+            case Response("plan", Planned(terms_version)) if state.rest is not None:
+                self._propose(state, state.rest.with_(terms_version=terms_version, now_s=int(self.now_s())))
             case Response("plan") | ResponseDown("plan"):
-                state.proposing = False
+                state.proposing, state.rest = False, None
                 if isinstance(message, ResponseDown) or isinstance(message.value, m.Unavailable):
                     state.planned = None  # nothing of it has happened, so the timer has to try again
                 if state.again:
@@ -253,8 +259,12 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         if plan.is_news:
             now = plan.bounded()
             state.proposing, state.again = True, state.again or len(now.starts) < len(plan.starts)
-            self.send_request(STATE_MANAGER, m.Request(now.command(cluster, now_s)), "plan")
+            self._propose(state, now.command(cluster, now_s))
         return m.CycleReport(len(order), len(plan.starts), duration_us, state.proposing)
+
+    def _propose(self, state: State, plan: ApplyPlan) -> None:
+        piece, state.rest = first_piece(self.system.env.published.cluster, plan)
+        self.send_request(STATE_MANAGER, m.Request(piece), "plan")
 
     def _first_plan(self, state: State, request: m.MakePlan) -> tuple[str, Plan]:
         """That of the first plugin that has one. Raises PolicyFailed."""

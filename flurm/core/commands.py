@@ -265,7 +265,8 @@ class Outlook(Record, frozen=True):
 
 
 class ApplyPlan(Command, frozen=True):
-    """A scheduling pass's decisions. Starts that no longer fit are left out. Reply: Done."""
+    """A scheduling pass's decisions. Starts that no longer fit are left out. Reply: Done; Planned where it `goes_on`
+    and was not dropped."""
 
     starts: tuple[Start, ...] = ()
     outlooks: tuple[Outlook, ...] = ()
@@ -274,6 +275,8 @@ class ApplyPlan(Command, frozen=True):
     terms_version: int | None = None
     preemptions: tuple[Preemption, ...] = ()
     site_factors: dict[int, int] = {}
+    goes_on: bool = False
+    """Further pieces of the same plan are to follow."""
 
 
 class Reckon(Command, frozen=True):

@@ -226,6 +226,12 @@ class NodeTaken(Record, frozen=True, tag=True):
     name: str
 
 
+class Planned(Record, frozen=True, tag=True):
+    """A piece of a plan was carried out; the next holds under these terms."""
+
+    terms_version: int
+
+
 class CrontabSet(Record, frozen=True, tag=True):
     """The jobs of a crontab; or why nothing has changed, and which lines are to blame."""
 
@@ -234,4 +240,4 @@ class CrontabSet(Record, frozen=True, tag=True):
     lines: tuple[int, int] | None = None
 
 
-Reply = Done | Submitted | Reserved | CrontabSet | StepCreated | Rejected | Results | NodeTaken
+Reply = Done | Submitted | Reserved | CrontabSet | StepCreated | Rejected | Results | NodeTaken | Planned

@@ -13,7 +13,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 
 MOST_AT_ONCE = 40_000
-"""Jobs that one command starts, and that it tells why they wait; the next pass finds the others again."""
+"""Jobs that one pass starts, and that it tells why they wait; the next pass finds the others again."""
 _NEVER_THERE = frozenset({
     Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG, Reason.TOO_MUCH_MEMORY,
     Reason.QOS_NOT_ALLOWED,

@@ -5,7 +5,7 @@ from signal import SIGCONT, SIGTERM
 from flurm.core.around import mail, programs
 from flurm.core.buffers import stages
 from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
-from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
+from flurm.core.effects import Done, Effect, LaunchBatch, Planned, ScheduleSoon, SignalJob
 from flurm.core.jobs import arrays, batch_host, suspension, warning
 from flurm.core.jobs.defaults import as_it_runs, misses_its_deadline, time_limit_at, time_limit_of
 from flurm.core.jobs.lifecycle import evict, next_state
@@ -41,7 +41,8 @@ def carry_out(cluster: Cluster, command: ApplyPlan) -> Outcome:
         cluster = put(cluster, priority.weighed(cluster, changed)).with_(jobs_changed_s=command.now_s)
     if command.preemptions or (command.starts and cluster.accounting.has_limits):
         cluster = cluster.with_(terms_version=cluster.terms_version + 1)
-    return Outcome(cluster, effects=(*effects, *more, *([ScheduleSoon()] if command.site_factors else [])))
+    reply = Planned(cluster.terms_version) if command.goes_on else Done()
+    return Outcome(cluster, reply, (*effects, *more, *([ScheduleSoon()] if command.site_factors else [])))
 
 
 def _preempt(cluster: Cluster, order: Preemption, now_s: int) -> Outcome:
