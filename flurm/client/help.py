@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib import import_module
 from typing import NamedTuple
 
-from flurm.client.options import Argument, Option, UsageError, flag, parse
+from flurm.client.options import Argument, Given, Option, UsageError, flag, parse
 from flurm.client.shortened import Word
 
-__all__ = ["ABOUT", "CONFIG_HELP", "help_text", "inquiry", "options_of", "spelled"]
+__all__ = ["ABOUT", "CONFIG_HELP", "help_text", "inquiry", "options_of", "parse_as", "spelled"]
 
 
 class About(NamedTuple):
@@ -20,6 +20,8 @@ class About(NamedTuple):
     summary: str
     operands: str = ""
     runs_them: bool = False
+    signed_after: str = ""
+    """The beginning of a command whose words may have a minus before them."""
 
 
 ABOUT = {
@@ -31,7 +33,9 @@ ABOUT = {
     "squeue": About("List the jobs and steps in the queue."),
     "sinfo": About("List partitions and the state of their nodes."),
     "scancel": About("Cancel or signal jobs and steps.", "[JOB...]"),
-    "scontrol": About("Show and change jobs, nodes, partitions and reservations.", "[COMMAND [WORDS]]"),
+    "scontrol": About(
+        "Show and change jobs, nodes, partitions and reservations.", "[COMMAND [WORDS]]", signed_after="setdebugf"
+    ),
     "sacct": About("List jobs and steps, also those that ended long ago."),
     "sacctmgr": About("List and change accounts, users, QOS, clusters, federations.", "[COMMAND ENTITY [WORDS]]"),
     "sreport": About("Report who has used how much of a cluster.", "[AREA REPORT [WORDS]]"),
@@ -54,6 +58,11 @@ def options_of(name: str) -> tuple[Option, ...]:
     return options
 
 
+def parse_as(name: str, options: Sequence[Option], argv: Sequence[str]) -> tuple[Given, list[str]]:
+    """Options and operands, told apart as this command does it. Raises UsageError."""
+    return parse(name, options, argv, operands_end=ABOUT[name].runs_them, signed_after=ABOUT[name].signed_after)
+
+
 def inquiry(name: str, argv: list[str], more: tuple[Option, ...] = ()) -> str | None:
     """Which of help and version is asked for anywhere among the options, of which a site has `more`: then the command
     is to do nothing else. For squeue and a few others -h is an option of their own."""
@@ -67,7 +76,7 @@ def inquiry(name: str, argv: list[str], more: tuple[Option, ...] = ()) -> str | 
         if not _INQUIRY.match(argv[end - 1]):
             continue
         with contextlib.suppress(UsageError):
-            given, _ = parse(name, known, argv[:end], operands_end=ABOUT[name].runs_them)
+            given, _ = parse_as(name, known, argv[:end])
             if found := next((dest for dest, _ in given if dest in _INQUIRIES), None):
                 return "version" if found == "version" else "help"
     return None

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 from flurm.client import plugins
 from flurm.client.errors import CommandError, NotSetUp
-from flurm.client.help import ABOUT, help_text, inquiry, options_of
+from flurm.client.help import ABOUT, help_text, inquiry, options_of, parse_as
 from flurm.client.hints import for_people
 from flurm.client.lacked import LACKED_VARIABLES
-from flurm.client.options import UsageError, parse, says_no
+from flurm.client.options import UsageError, says_no
 from flurm.client.version import VERSION_TEXT
 from flurm.collector import spare_the_collector
 from flurm.streams import BROKEN_PIPE, INTERRUPTED, to_the_end, told_of_output
@@ -97,7 +97,7 @@ def _without_config(name: str, argv: list[str]) -> list[str]:
         if word.partition("=")[0] != "--config" or "--" in argv[:at]:
             continue
         try:
-            operands = parse(name, options_of(name), argv[:at], operands_end=ABOUT[name].runs_them)[1]
+            operands = parse_as(name, options_of(name), argv[:at])[1]
         except UsageError:  # it is the value of the option before it, or that will be told again
             continue
         if operands and ABOUT[name].runs_them:

@@ -65,10 +65,11 @@ Given = list[tuple[str, str | None]]
 
 
 def parse(
-    program: str, options: Sequence[Option], argv: Sequence[str], *, operands_end: bool = False
+    program: str, options: Sequence[Option], argv: Sequence[str], *, operands_end: bool = False, signed_after: str = ""
 ) -> tuple[Given, list[str]]:
-    """The options in their order as (dest, argument), and the operands. Raises UsageError."""
-    return _Parser(program, options, operands_end).run(list(argv))
+    """The options in their order as (dest, argument), and the operands. Behind a first operand that begins with
+    `signed_after`, `-word` is an operand and no bundle of letters. Raises UsageError."""
+    return _Parser(program, options, operands_end, signed_after).run(list(argv))
 
 
 def says_no(value: str) -> bool:
@@ -83,8 +84,8 @@ def shows_all(options: Container[str], given: Given) -> bool:
 
 
 class _Parser:
-    def __init__(self, program: str, options: Sequence[Option], operands_end: bool) -> None:
-        self.program, self.operands_end = program, operands_end
+    def __init__(self, program: str, options: Sequence[Option], operands_end: bool, signed_after: str) -> None:
+        self.program, self.operands_end, self.signed_after = program, operands_end, signed_after
         self.shorts = {each.short: each for each in options if each.short}
         self.longs = {name: each for each in options for name in each.longs}
         self.given: Given = []
@@ -98,7 +99,7 @@ class _Parser:
                 break
             if word.startswith("--"):
                 self._long(word[2:], words)
-            elif word.startswith("-") and word != "-" and not self._is_debug_flag(word):
+            elif word.startswith("-") and word != "-" and not self._is_signed(word):
                 self._short(word[1:], words)
             else:
                 self.operands.append(word)
@@ -107,9 +108,9 @@ class _Parser:
                     break
         return self.given, self.operands
 
-    def _is_debug_flag(self, word: str) -> bool:
-        """As in `scontrol setdebugflags -gres`."""
-        return self.program == "scontrol" and len(word) > 2 and "".join(self.operands[:1]).lower()[:9] == "setdebugf"
+    def _is_signed(self, word: str) -> bool:
+        first = "".join(self.operands[:1]).lower()
+        return bool(self.signed_after) and first.startswith(self.signed_after) and len(word) > 2
 
     def _long(self, text: str, words: list[str]) -> None:
         name, equals, value = text.partition("=")

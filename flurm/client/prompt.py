@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 
 from flurm.client.errors import CommandError
-from flurm.client.help import help_text, inquiry
-from flurm.client.options import Argument, Option, UsageError, parse
+from flurm.client.help import help_text, inquiry, parse_as
+from flurm.client.options import Argument, Option, UsageError
 from flurm.client.shortened import Word
 from flurm.client.shortened import words as shortened
 from flurm.client.version import VERSION_TEXT
@@ -52,7 +52,7 @@ def serve(program: str, options: Sequence[Option], argv: list[str], run: Callabl
                 print(VERSION_TEXT if wish == "version" else help_text(program))
                 continue
             words = words if any(map(_OPTION.match, words)) else ["--", *words]
-            operands = parse(program, options, words)[1]
+            operands = parse_as(program, options, words)[1]
             if all(word.lower() in flags for word in operands):
                 given += [f"--{word.lower()}" if word in operands else word for word in words if word != "--"]
             else:

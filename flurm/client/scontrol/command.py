@@ -11,9 +11,10 @@ from flurm.bridge.users import uid_of
 from flurm.client import clusters, prompt
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.help import help_text, parse_as
 from flurm.client.hints import meant
 from flurm.client.login import NEEDED
-from flurm.client.options import flag, maybe, parse, shows_all, takes
+from flurm.client.options import flag, maybe, shows_all, takes
 from flurm.client.scontrol import completing, entities, logs, power, reboot
 from flurm.client.scontrol.entities import asked, simple
 from flurm.client.scontrol.jobs import JOB_COMMANDS
@@ -56,7 +57,7 @@ _LONGEST_LIFESPAN_S = 0x7FFFFFFE
 
 def run(argv: list[str], home: Callable[[], Controller]) -> int:
     """Carry the command out and return the exit status."""
-    given, words = parse("scontrol", OPTIONS, argv)
+    given, words = parse_as("scontrol", OPTIONS, argv)
     named = dict(given)
     controller = clusters.one("scontrol", named, home)
     for word in ("oneliner", "details", "all"):
@@ -70,8 +71,6 @@ def run(argv: list[str], home: Callable[[], Controller]) -> int:
         print(VERSION_TEXT)
         return 0
     if "help" in named or words[:1] == ["help"]:
-        from flurm.client.help import help_text
-
         print(help_text("scontrol"))
         return 0
     if not words:
