@@ -41,6 +41,8 @@ class Option(NamedTuple):
     variable: str = ""
     apart: tuple[str, ...] = ()
     """Optional arguments that count in the next word too."""
+    never_empty: bool = False
+    """Of a job's options: `--name=` is refused, as by Slurm; its reader would take it for no option."""
 
 
 def flag(dest: str, short: str = "", *longs: str, variable: str = "") -> Option:
@@ -48,14 +50,16 @@ def flag(dest: str, short: str = "", *longs: str, variable: str = "") -> Option:
     return Option(dest, short, longs or (dest.replace("_", "-"),), variable=variable)
 
 
-def takes(dest: str, short: str = "", *longs: str, variable: str = "") -> Option:
+def takes(dest: str, short: str = "", *longs: str, variable: str = "", never_empty: bool = False) -> Option:
     """An option that needs an argument."""
-    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.REQUIRED, variable)
+    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.REQUIRED, variable, (), never_empty)
 
 
-def maybe(dest: str, short: str = "", *longs: str, variable: str = "", apart: tuple[str, ...] = ()) -> Option:
+def maybe(
+    dest: str, short: str = "", *longs: str, variable: str = "", apart: tuple[str, ...] = (), never_empty: bool = False
+) -> Option:
     """An option whose argument may be left out."""
-    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, variable, apart)
+    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, variable, apart, never_empty)
 
 
 DOCUMENTS = (maybe("json"), maybe("yaml"))

@@ -48,7 +48,8 @@ def _per_gpu(given: str, now_s: float) -> str:
 FIELDS = (
     JobField("cpus_per_tres", option=takes("cpus_per_gpu", variable="SBATCH_CPUS_PER_GPU"), read=_per_gpu,
         squeue=Column("CPUS_PER_TRES", write=or_na, words="cpus-per-tres"), show=only("CpusPerTres")),
-    JobField("mem_per_tres", option=takes("mem_per_gpu", variable="SBATCH_MEM_PER_GPU"), put=_put_memory_per_gpu,
+    JobField("mem_per_tres", option=takes("mem_per_gpu", variable="SBATCH_MEM_PER_GPU", never_empty=True),
+        put=_put_memory_per_gpu,
         squeue=Column("MEM_PER_TRES", write=or_na, words="mem-per-tres"),
         show=only("MemPerTres")),
     JobField("tres_bind", option=takes("gpu_bind", variable="SBATCH_GPU_BIND"), read=read_bind,
@@ -70,6 +71,6 @@ FIELDS = (
         show=only("TresPerSocket")),
     JobField("tres_per_task", option=takes("gpus_per_task", variable="SBATCH_GPUS_PER_TASK"), read=_gpus,
         squeue=Column("TRES_PER_TASK", write=or_na, words="tres-per-task"), show=only("TresPerTask")),
-    JobField(asked="ntasks_per_tres", option=takes("ntasks_per_gpu"), put=put_gpus),
+    JobField(asked="ntasks_per_tres", option=takes("ntasks_per_gpu", never_empty=True), put=put_gpus),
     JobField(asked="bitflags", option=takes("gres_flags", variable="SBATCH_GRES_FLAGS"), read=if_any(read_flags)),
 )  # fmt: skip

@@ -180,7 +180,7 @@ FIELDS = (
     JobField("pn_min_memory", option=takes("mem_per_cpu", variable="SBATCH_MEM_PER_CPU"),
         read=lambda given, now_s: mebibytes(given, now_s) | MEM_PER_CPU,
         update=Update("MinMemoryC[PU]", lambda given, now_s: mebibytes(given, now_s) | MEM_PER_CPU)),
-    JobField("pn_min_tmp_disk", option=takes("tmp"), read=if_any(mebibytes),
+    JobField("pn_min_tmp_disk", option=takes("tmp", never_empty=True), read=if_any(mebibytes),
         update=Update("MinTm[pDiskNode]", count_from_0),
         squeue=Column("MIN_TMP_DISK", "d", text=_least("pn_min_tmp_disk", "M"), order=True),
         show=also("MinTmpDiskNode", memory)),

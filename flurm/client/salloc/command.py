@@ -88,7 +88,7 @@ def _options_by_part(typed: list[Given], voice: Voice) -> list[Options]:
     told = dict(from_environment(os.environ, OPTIONS))
     for own in map(gathered, typed):
         kept = handed_on(found[-1], told | own) if found else {}
-        said = with_hostfiles(settled(kept | told, own, "salloc"), "salloc", os.environ.get(VARIABLE))
+        said = with_hostfiles(settled(kept | told, own, "salloc", OPTIONS), "salloc", os.environ.get(VARIABLE))
         found.append(with_enough_tasks(said, voice))
         voice.tell_options(found[-1])
     return found

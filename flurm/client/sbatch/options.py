@@ -26,11 +26,6 @@ _HANDED_ON = {
     "mcs_label", "mem", "nice", "no_kill", "open_mode", "output", "prefer", "priority", "profile", "qos",
     "reboot", "reservation", "signal", "time", "time_min", "wait_all_nodes", "wckey", *_OF_REQUEUE,
 }  # fmt: skip
-_NEVER_EMPTY = {
-    "batch", "cpu_bind", "cpu_freq", "distribution", "kill_on_invalid_dep", "mem_bind", "mem_per_gpu", "mpi",
-    "nodefile", "ntasks_per_gpu", "open_mode", "profile", "switches", "tmp",
-}  # fmt: skip
-"""Slurm refuses these without a value; for their readers an empty one is as none."""
 _ON_WHERE_SET = {"SBCAST_FORCE", "SBCAST_PRESERVE", "SLURM_OVERLAP"}
 """Slurm does not look at what these say."""
 _OF_SBATCH = (
@@ -80,13 +75,17 @@ def gathered(given: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
 
 
 def settled(
-    weaker: Mapping[str, str | None], typed: Mapping[str, str | None], program: str = "sbatch"
+    weaker: Mapping[str, str | None],
+    typed: Mapping[str, str | None],
+    program: str = "sbatch",
+    table: Sequence[Option] = OPTIONS,
 ) -> dict[str, str | None]:
     """All options in force. Of two that exclude each other, the one typed last in the stronger place stays."""
     if len({*_OF_MEMORY} & typed.keys()) > 1:
         raise CommandError(f"{program}: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
     options = gathered(in_older_words([*weaker.items(), *typed.items()], program))
-    if empty := next((name for name, value in options.items() if value == "" and name in _NEVER_EMPTY), None):
+    never_empty = {each.dest for each in table if each.never_empty}
+    if empty := next((name for name, value in options.items() if value == "" and name in never_empty), None):
         raise CommandError(f"{program}: error: Invalid --{empty.replace('_', '-')} specification", 255)
     for one, other in (*combinations(_OF_MEMORY, 2), _OF_REQUEUE, ("exclusive", "oversubscribe")):
         if one in options and other in options:

@@ -22,7 +22,7 @@ _OF_SRUN = (
     takes("chdir", "D", variable="SLURM_REMOTE_CWD SLURM_WORKING_DIR"),
     takes("container", variable="SRUN_CONTAINER SLURM_CONTAINER"),
     takes("cores_per_socket", variable="SLURM_NCORES_PER_SOCKET"),
-    takes("cpu_bind", "", "cpu-bind", "cpu_bind", variable="SLURM_CPU_BIND"),
+    takes("cpu_bind", "", "cpu-bind", "cpu_bind", variable="SLURM_CPU_BIND", never_empty=True),
     takes("cpus_per_task", "c", variable="SRUN_CPUS_PER_TASK"),
     takes("dependency", "d", variable="SLURM_DEPENDENCY"),
     flag("disable_status", "X", variable="SLURM_DISABLE_STATUS"),
@@ -38,12 +38,12 @@ _OF_SRUN = (
     takes("jobid", variable="SLURM_JOB_ID SLURM_JOBID"),
     maybe("kill_on_bad_exit", "K", variable="SLURM_KILL_BAD_EXIT"),
     flag("label", "l", variable="SLURM_LABELIO"),
-    takes("mpi", variable="SLURM_MPI_TYPE"),
+    takes("mpi", variable="SLURM_MPI_TYPE", never_empty=True),
     flag("multi_prog"),
     takes("nodes", "N", variable="SLURM_JOB_NUM_NODES SLURM_NNODES"),
     takes("ntasks", "n", variable="SLURM_NTASKS SLURM_NPROCS"),
     takes("ntasks_per_core", variable="SLURM_NTASKS_PER_CORE"),
-    takes("ntasks_per_gpu", variable="SLURM_NTASKS_PER_GPU"),
+    takes("ntasks_per_gpu", variable="SLURM_NTASKS_PER_GPU", never_empty=True),
     takes("ntasks_per_node", "", "ntasks-per-node", "tasks-per-node", variable="SLURM_NTASKS_PER_NODE"),
     takes("output", "o", variable="SRUN_OUTPUT SLURM_STDOUTMODE"),
     flag("overlap", variable="SLURM_OVERLAP"),
@@ -97,7 +97,7 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
         kept = handed | own
     if "jobid" in told | dict(given):
         handed.pop("hint", None)  # it was about the cores of another part of the job
-    options = settled(handed | told, gathered(given), "srun")
+    options = settled(handed | told, gathered(given), "srun", OPTIONS)
     are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
     options = with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
     return _with_the_jobs_list(options, variables)
