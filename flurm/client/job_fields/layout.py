@@ -14,7 +14,7 @@ from protocol.constants import NO_VAL, MemBind, ProfileFlag, TaskDistribution
 from protocol.hostlist import expand, fold
 from protocol.messages import JobDescription, JobInfo, StepInfo
 
-__all__ = ["FIELDS", "NO_PACK", "Shape", "is_arbitrary", "shape_of", "speed_text", "speeds_asked"]
+__all__ = ["FIELDS", "NO_PACK", "Shape", "binding_of", "is_arbitrary", "shape_of", "speed_text", "speeds_asked"]
 
 _NODES = {"block": int(TaskDistribution.BLOCK), "cyclic": int(TaskDistribution.CYCLIC)}
 _SOCKETS = {"cyclic": 0x10, "block": 0x20, "fcyclic": 0x30}
@@ -125,18 +125,29 @@ _KINDS_OF_MEMORY = {"none": MemBind.NONE, "no": MemBind.NONE, "rank": MemBind.RA
 _BESIDE = {"verbose": MemBind.VERBOSE, "sort": MemBind.SORT, "prefer": MemBind.PREFER}
 _LISTS = {"map_mem": MemBind.MAP, "mask_mem": MemBind.MASK}
 _SHORT = {"p": "prefer", "q": "quiet", "v": "verbose"}
-_LISTED = re.compile(r"(?:0x)?([0-9a-f]+)(?:\*([0-9]{1,4}))?")
+_LISTED = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
+
+
+def binding_of(given: str) -> tuple[list[str], list[str]]:
+    """The words of a --cpu-bind or --mem-bind, and the items of its map or mask: `verbose,map_cpu:0*2,1` is
+    verbose and map_cpu, with 0, 0 and 1."""
+    words, listed = list[str](), list[str]()
+    for word in filter(None, re.split("[,:=]", given.lower())):
+        if any(each.startswith(("map_", "mask_")) for each in words) and (found := _LISTED.fullmatch(word)):
+            listed += [found[1]] * int(found[2] or 1)
+        else:
+            words.append(word)
+    return words, listed
 
 
 def _put_memory(job: JobDescription, options: Options) -> None:
     """`verbose,local`, `map_mem:0*2,1`."""
     if not (given := options.get("mem_bind")):
         return
-    flags, words, listed = MemBind(0), list[str](), list[str]()
-    for word in (_SHORT.get(each, each) for each in re.split("[,:=]", given.lower()) if each):
-        if flags & sum(_LISTS.values()) and (found := _LISTED.fullmatch(word)):
-            listed += [found[1]] * int(found[2] or 1)
-        elif word == "quiet":
+    said, listed = binding_of(given)
+    flags, words = MemBind(0), list[str]()
+    for word in (_SHORT.get(each, each) for each in said):
+        if word == "quiet":
             flags, words = flags & ~MemBind.VERBOSE, [each for each in words if each != "verbose"]
         elif flag := (_KINDS_OF_MEMORY | _BESIDE | _LISTS).get(word):
             flags, words = flags | flag, [*words, word]
@@ -145,7 +156,7 @@ def _put_memory(job: JobDescription, options: Options) -> None:
     if kind := next((word for word in words if word in _LISTS), None):
         if not listed:
             raise CommandError(f'sbatch: error: missing list for "--mem-bind={kind}:<list>"', 255)
-        job.mem_bind = ",".join(listed)
+        job.mem_bind = ",".join(each.removeprefix("0x") for each in listed)
         words = [*(word for word in words if word not in _LISTS), f"{kind}:{job.mem_bind}"]
     job.mem_bind_type = int(flags)
     tell(job, SLURM_MEM_BIND_VERBOSE="verbose" if flags & MemBind.VERBOSE else "quiet", SLURM_MEM_BIND=",".join(words))

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
 
 from flurm.client.job_fields.gpus import gpus_in
-from flurm.client.job_fields.layout import shape_of
+from flurm.client.job_fields.layout import binding_of, shape_of
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import number
 from flurm.client.steps.voice import Voice
@@ -39,7 +38,6 @@ _BINDS = {
     "mask_ldom": CpuBindType.LDMASK,
 }  # fmt: skip
 _WITH_A_LIST = CpuBindType.MAP | CpuBindType.MASK | CpuBindType.LDMAP | CpuBindType.LDMASK
-_LISTED = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
 _KINDS_OF_MEMORY = {
     MemBind.NONE: "none", MemBind.RANK: "rank", MemBind.MAP: "map_mem:", MemBind.MASK: "mask_mem:",
     MemBind.LOCAL: "local",
@@ -67,11 +65,10 @@ _AS_THE_JOBS = (
 
 def cpu_bind_of(options: Options, voice: Voice) -> tuple[int, str | None]:
     """`verbose,map_cpu:0*2,1` as it travels: flags, and the list. Raises CommandError."""
-    flags, listed = 0, []
-    for word in filter(None, re.split("[,:=]", (options.get("cpu_bind") or "").lower())):
-        if flags & _WITH_A_LIST and (found := _LISTED.fullmatch(word)):
-            listed += [found[1]] * int(found[2] or 1)
-        elif word in ("q", "quiet"):
+    words, listed = binding_of(options.get("cpu_bind") or "")
+    flags = 0
+    for word in words:
+        if word in ("q", "quiet"):
             flags &= ~int(CpuBindType.VERBOSE)
         elif word.removesuffix("s") in _BINDS:
             flags |= _BINDS[word.removesuffix("s")]
