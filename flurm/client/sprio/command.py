@@ -9,27 +9,40 @@ from operator import itemgetter
 from typing import Any
 
 from flurm.bridge import users
-from flurm.client import clusters, federation, texts
+from flurm.client import clusters, federation, name_lists, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import parts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.job_names import own_id
 from flurm.client.layout import Field, render, short_format
-from flurm.client.options import UsageError, flag, parse, takes
+from flurm.client.options import UsageError, flag, maybe, parse, takes
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.messages import LastUpdate, PriorityFactorsRequest, PriorityFactorsResponse
+from protocol.messages.stats import PriorityFactors
 from protocol.messages.stats import PriorityFactorsObject as Row
+from protocol.versions import Version
 
 __all__ = ["OPTIONS", "run"]
 
+_FACTORS = {
+    "A": ("AGE", "age"), "B": ("ASSOC", "assoc"), "F": ("FAIRSHARE", "fs"), "J": ("JOBSIZE", "js"),
+    "P": ("PARTITION", "part"), "Q": ("QOS", "qos"),
+}  # fmt: skip
+_HEADINGS = {
+    "c": "CLUSTER", "i": "JOBID", "r": "PARTITION", "u": "USER", "Y": "PRIORITY", "y": "PRIORITY",
+    "S": "SITE", "N": "NICE", "T": "TRES", "t": "TRES", "o": "ACCOUNT", "n": "QOSNAME",
+    **{each: title for letter, (title, _) in _FACTORS.items() for each in (letter, letter.lower())},
+}  # fmt: skip
+_NAME_LISTS = (name_lists.NameList("helpformat", [f"%{each}" for each in sorted(_HEADINGS, key=str.lower)], 8, 5),)
 OPTIONS = (
     takes("clusters", "M", "clusters", "cluster"),
     flag("federation"),
     flag("local"),
     flag("sibling"),
     takes("format", "o"),
-    takes("jobs", "j"),
+    *name_lists.options_for(_NAME_LISTS),
+    maybe("jobs", "j"),
     flag("long", "l"),
     flag("noheader", "h"),
     flag("norm", "n"),
@@ -39,21 +52,16 @@ OPTIONS = (
     takes("user", "u", "user", "users"),
     flag("weights", "w"),
 )
-_FACTORS = {
-    "A": ("AGE", "age"), "B": ("ASSOC", "assoc"), "F": ("FAIRSHARE", "fs"), "J": ("JOBSIZE", "js"),
-    "P": ("PARTITION", "part"), "Q": ("QOS", "qos"),
-}  # fmt: skip
-_HEADINGS = {
-    "c": "CLUSTER", "i": "JOBID", "r": "PARTITION", "u": "USER", "Y": "PRIORITY", "y": "PRIORITY",
-    "S": "SITE", "N": "NICE", "T": "TRES", "t": "TRES",
-    **{each: title for letter, (title, _) in _FACTORS.items() for each in (letter, letter.lower())},
-}  # fmt: skip
 _LONG = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %.11N %.20T"
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print a line for each job and partition, or the weights."""
     given, operands = parse("sprio", OPTIONS, argv)
+    if name_lists.told(_NAME_LISTS, dict(given)):
+        return 0
+    named = [("jobs", operands.pop(0)) for each in given if each == ("jobs", None) and operands]
+    given = [each for each in given if each != ("jobs", None)] + named
     if operands:
         raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; -j names jobs")
     options = table.options_of(given, "jobs", "partition", "user")
@@ -101,6 +109,8 @@ def _job_id(name: str, controller: Controller) -> str:
 def _load(controller: Controller, options: Mapping[str, str | None]) -> list[tuple[str, Row]]:
     """Each with its cluster; of a job that waits on several the first, unless all are wanted."""
     members = clusters.with_siblings(controller) if clusters.wants_federation("sprio", options, controller) else []
+    for each in members or [controller] if _wants_names(options) else ():
+        each.prefer(Version.V23_11)
     asked, kind = PriorityFactorsRequest(), MessageType.REQUEST_PRIORITY_FACTORS
     answers = federation.from_all(
         members or [controller], lambda each: each.fetch(PriorityFactorsResponse, kind, asked)
@@ -108,10 +118,16 @@ def _load(controller: Controller, options: Mapping[str, str | None]) -> list[tup
     found: dict[object, tuple[str, Row]] = {}
     for each, answer in answers:
         for row in answer.priority_factors_list or ():
+            row.job_id = row.job_id or row.step_id.job_id
             if each is answers[0][0] or federation.is_federated(row.job_id):
                 key = row.job_id, row.partition, _shows_siblings(options) and each.cluster
                 found.setdefault(key, (f"{each.cluster}" if members else "(null)", row))
     return list(found.values())
+
+
+def _wants_names(options: Mapping[str, str | None]) -> bool:
+    """Those of account and QOS, which are not told in the version of 22.05."""
+    return bool(re.search(r"%[-.\d]*[no]", _format(options, {})) or {*"no"} & {*(options.get("sort") or "")})
 
 
 def _shows_siblings(options: Mapping[str, str | None]) -> bool:
@@ -143,15 +159,16 @@ def _field(letter: str) -> Field:
 def _values(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
     """By the letters of a format."""
     found = dict[str, Any]()
+    its = row if row.prio_factors == PriorityFactors() else row.prio_factors  # a record of their own from 23.02 on
     for letter, (_, name) in _FACTORS.items():
-        found[letter] = getattr(row, f"priority_{name}")
+        found[letter] = getattr(its, f"priority_{name}")
         found[letter.lower()] = found[letter] / (weights[letter] or 1)
-    site, nice = (0, 0) if row.direct_prio else (row.priority_site - NICE_OFFSET, row.nice - NICE_OFFSET)
-    total = int(row.direct_prio or max(1, sum(found[each] for each in _FACTORS) + sum(row.priority_tres) + site - nice))
-    tres = [each for each in zip(row.tres_names, row.priority_tres, row.tres_weights, strict=False) if each[1]]
+    site, nice = (0, 0) if row.direct_prio else (its.priority_site - NICE_OFFSET, its.nice - NICE_OFFSET)
+    total = int(row.direct_prio or max(1, sum(found[each] for each in _FACTORS) + sum(its.priority_tres) + site - nice))
+    tres = [each for each in zip(its.tres_names, its.priority_tres, its.tres_weights, strict=False) if each[1]]
     return found | {
         "i": row.job_id, "r": row.partition, "u": texts.user_name(row.user_id), "uid": row.user_id,
-        "S": site, "N": nice, "Y": total, "y": total / 0xFFFFFFFF,
+        "o": row.account or "", "n": row.qos or "", "S": site, "N": nice, "Y": total, "y": total / 0xFFFFFFFF,
         "T": ",".join(f"{name}={value:.0f}" for name, value, _ in tres),
         "t": ",".join(f"{name}={value / weight:.2f}" for name, value, weight in tres),
     }  # fmt: skip
