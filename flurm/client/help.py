@@ -48,7 +48,7 @@ ABOUT = {
 }
 _INQUIRIES = {"help": "h", "usage": "", "version": "V"}
 _AS_COMMANDS = (Word("help", 2), Word("version", 4))
-_INQUIRY = re.compile(r"--[huv]|-\w*[hV]")
+_INQUIRY = re.compile(r"--[huv]|-\w*[huUV]")
 CONFIG_HELP = "The flurm.toml or slurm.conf of the cluster; default $FLURM_CONF, your own cluster, $SLURM_CONF."
 
 
@@ -93,7 +93,7 @@ def help_text(name: str) -> str:
 def spelled(option: Option) -> str:
     """`-p, --partition=VALUE`."""
     value = {Argument.NONE: "", Argument.REQUIRED: "=VALUE", Argument.OPTIONAL: "[=VALUE]"}[option.argument]
-    return f"{f'-{option.short}, ' if option.short else ''}--{option.longs[0]}{value}"
+    return f"{f'-{option.short[0]}, ' if option.short else ''}--{option.longs[0]}{value}"
 
 
 def _vocabulary_of(name: str) -> Mapping[str, Iterable[str]]:

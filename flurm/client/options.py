@@ -31,7 +31,7 @@ class UsageError(Exception):
 
 
 class Option(NamedTuple):
-    """One option: where it is stored, its letter, long names and argument, and the variable that stands for it (or
+    """One option: where it is stored, its letters, long names and argument, and the variable that stands for it (or
     several, the first that is set)."""
 
     dest: str
@@ -90,7 +90,7 @@ def shows_all(options: Container[str], given: Given) -> bool:
 class _Parser:
     def __init__(self, program: str, options: Sequence[Option], operands_end: bool, signed_after: str) -> None:
         self.program, self.operands_end, self.signed_after = program, operands_end, signed_after
-        self.shorts = {each.short: each for each in options if each.short}
+        self.shorts = {letter: each for each in options for letter in each.short}
         self.longs = {name: each for each in options for name in each.longs}
         self.given: Given = []
         self.operands: list[str] = []
@@ -121,6 +121,8 @@ class _Parser:
         option = self.longs.get(name) or self._shortened(name, text)
         full = next(each for each in option.longs if each.startswith(name))
         if equals and option.argument is Argument.NONE:
+            if {f"{full}=", f"{full}={value.lower()}"} & {*LACKED.get(self.program, ())}:
+                raise self._lacked(f"--{text}")
             raise self._error(f"option '--{full}' doesn't allow an argument")
         if not equals and (option.argument is Argument.REQUIRED or "".join(words[:1]).lower() in option.apart):
             if not words:

@@ -71,6 +71,7 @@ FIELDS = (
         show=only("TresPerSocket")),
     JobField("tres_per_task", option=takes("gpus_per_task", variable="SBATCH_GPUS_PER_TASK"), read=_gpus,
         squeue=Column("TRES_PER_TASK", write=or_na, words="tres-per-task"), show=only("TresPerTask")),
-    JobField(asked="ntasks_per_tres", option=takes("ntasks_per_gpu", never_empty=True), put=put_gpus),
+    JobField(asked="ntasks_per_tres", put=put_gpus,
+        option=takes("ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", never_empty=True)),
     JobField(asked="bitflags", option=takes("gres_flags", variable="SBATCH_GRES_FLAGS"), read=if_any(read_flags)),
 )  # fmt: skip

@@ -40,7 +40,7 @@ _NAME_LISTS = (
 )
 OPTIONS = (
     *table.LAYOUTS, takes("delimiter"), takes("format", "o", "format", "fields"), flag("brief", "b"),
-    *name_lists.options_for(_NAME_LISTS),
+    *name_lists.options_for(_NAME_LISTS), flag("helpformat", "", "help-fields"), flag("usage", "U"),
     flag("allusers", "a"), flag("allclusters", "L"), flag("allocations", "X"),
     flag("duplicates", "D"), flag("truncate", "T"), flag("batch_script", "B"), flag("env_vars"), takes("jobs", "j"),
     takes("user", "u", "user", "uid"), takes("accounts", "A"), takes("partition", "r"), takes("name"),

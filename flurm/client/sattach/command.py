@@ -35,6 +35,7 @@ OPTIONS = (
     flag("layout"),
     takes("output_filter"),
     flag("pty"),
+    flag("usage", "u"),
     flag("quiet", "Q"),
     flag("verbose", "v"),
 )

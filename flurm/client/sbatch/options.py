@@ -26,7 +26,7 @@ _HANDED_ON = {
     "mcs_label", "mem", "nice", "no_kill", "open_mode", "output", "prefer", "priority", "profile", "qos",
     "reboot", "reservation", "signal", "time", "time_min", "wait_all_nodes", "wckey", *_OF_REQUEUE,
 }  # fmt: skip
-_ON_WHERE_SET = {"SBCAST_FORCE", "SBCAST_PRESERVE", "SLURM_OVERLAP"}
+_ON_WHERE_SET = {"SBCAST_FORCE", "SBCAST_PRESERVE"}
 """Slurm does not look at what these say."""
 _OF_SBATCH = (
     takes("export", variable="SBATCH_EXPORT"),

@@ -21,7 +21,7 @@ from protocol.errno import Errno, errno_text
 
 __all__ = ["OPTIONS", "run"]
 
-OPTIONS = (flag("edit", "e"), flag("list", "l"), flag("remove", "r"), takes("user", "u"))
+OPTIONS = (flag("edit", "e"), flag("list", "l"), flag("remove", "r"), takes("user", "u"), flag("verbose", "v"))
 _EXAMPLE = "# Options of sbatch, then minute, hour, day, month, weekday, command:\n##SCRON -t 10\n#0 3 * * * date\n"
 
 

@@ -93,7 +93,7 @@ OPTIONS = (
     takes("states", "t", "states", "state"),
     maybe("steps", "s", "steps", "step"),
     flag("usage", ""),
-    takes("users", "u", "users", "user"),
+    takes("users", "uU", "users", "user"),
     flag("verbose", "v"),
     flag("version", "V"),
     maybe("yaml"),

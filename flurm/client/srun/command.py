@@ -233,7 +233,8 @@ class _Srun:
         first = ready[0].request
         known_as = first.step_id if first.het_job_id == NO_VAL else step_id(first.het_job_id, first.step_id.step_id)
         told = mpi.prepare(self._mpi, known_as, whole.layout_of(layouts), nodes, self._config)
-        window = terminal.Window(self._config) if "pty" in self._options else None
+        has_window = "pty" in self._options
+        window = terminal.Window(self._config, terminal.handle_of(self._options, self._voice)) if has_window else None
         told |= window.variables if window else {}
         tasks, takers = [], []
         for each, layout in zip(ready, layouts, strict=True):
@@ -242,7 +243,7 @@ class _Srun:
             takers += [(end, streams, set(range(layout.node_cnt))) for end in each.sources]
         watch = Watch(tasks, self._controller, self._voice, self._manners)
         watch.window = window
-        with terminal.raw(window is not None):
+        with terminal.raw(has_window):
             for each in ready:
                 helper("launches tasks", partial(each.launch, nodes, self._inbox)).start()
             feed(takers)

@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 
+from flurm.client.errors import CommandError
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.job_fields.gpus import gpus_in, gpus_of_gres
 from flurm.client.job_fields.layout import is_arbitrary
@@ -43,14 +44,14 @@ _OF_SRUN = (
     takes("nodes", "N", variable="SLURM_JOB_NUM_NODES SLURM_NNODES"),
     takes("ntasks", "n", variable="SLURM_NTASKS SLURM_NPROCS"),
     takes("ntasks_per_core", variable="SLURM_NTASKS_PER_CORE"),
-    takes("ntasks_per_gpu", variable="SLURM_NTASKS_PER_GPU", never_empty=True),
+    takes("ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", variable="SLURM_NTASKS_PER_GPU", never_empty=True),
     takes("ntasks_per_node", "", "ntasks-per-node", "tasks-per-node", variable="SLURM_NTASKS_PER_NODE"),
     takes("output", "o", variable="SRUN_OUTPUT SLURM_STDOUTMODE"),
-    flag("overlap", variable="SLURM_OVERLAP"),
+    maybe("overlap", variable="SLURM_OVERLAP"),
     flag("preserve_env", "E"),
     takes("prolog", variable="SLURM_PROLOG"),
     maybe("propagate"),
-    flag("pty"),
+    maybe("pty"),
     flag("quit_on_interrupt"),
     takes("relative", "r"),
     takes("sockets_per_node", variable="SLURM_NSOCKETS_PER_NODE"),
@@ -81,6 +82,8 @@ _NEWER = (
 def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Sequence[Given] = ()) -> Options:
     """What was typed, what variables say of the rest, and what is left of that which was typed for the parts `before`.
     Raises CommandError."""
+    if (dict(given).get("overlap") or "force").lower() != "force":
+        raise CommandError("srun: error: --overlap takes no value but force, which means the same", 255)
     given = _meant(given)
     told = _told_by_newer(variables) | dict(_meant(from_environment(variables, OPTIONS)))
     if told.get("distribution") == "plane":

@@ -23,6 +23,7 @@ from flurm.client.srun import launch, step
 from flurm.client.srun.options import OF_ALL_PARTS, OPTIONS, in_force, with_the_jobs_cpus
 from flurm.client.steps import allocation, groups
 from flurm.client.steps.asking import number, with_enough_tasks
+from flurm.client.steps.terminal import handle_of
 from flurm.client.steps.voice import Voice
 from protocol import messages as wire
 from protocol.constants import ShowFlag
@@ -162,7 +163,7 @@ def _completed(parts: list[Part], voice: Voice) -> list[Part]:
 
 def _final(part: Part, voice: Voice) -> Options:
     options = dict(part.options)
-    if "pty" in options and not os.isatty(0):
+    if "pty" in options and not os.isatty(handle_of(options, voice)):
         voice.complain("Not using a pseudo-terminal, disregarding --pty option")
         del options["pty"]
     counted = with_enough_tasks(launch.with_tasks_of_programs(part.command, options, voice), voice)
