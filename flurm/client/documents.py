@@ -23,8 +23,9 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["Printer"]
+__all__ = ["VERSIONS", "Printer"]
 
+VERSIONS = tuple(versions.BY_NAME)
 _NOT_THERE = (
     Errno.ESLURM_INVALID_JOB_ID,
     Errno.ESLURM_INVALID_NODE_NAME,
@@ -40,10 +41,10 @@ class Printer:
         self._program, self._is_yaml, self._controller = program, "yaml" in options, controller
         named = (options.get("yaml") or options.get("json") or "latest").removeprefix("data_parser/")
         if named == "list":
-            print("\n".join(versions.BY_NAME))
+            print("\n".join(VERSIONS))
             raise CommandError("", 0)
         if (version := versions.NEWEST if named == "latest" else versions.BY_NAME.get(named)) is None:
-            raise CommandError(f"{program}: error: no version {named}: there are {', '.join(versions.BY_NAME)}, latest")
+            raise CommandError(f"{program}: error: no version {named}: there are {', '.join(VERSIONS)}, latest")
         self._call = Call(version, controller.config, self._ask, controller.signer)
 
     def answer(self, path: str, query: Mapping[str, Any] | None = None, name: str | None = None) -> int:

@@ -12,7 +12,7 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from flurm.client import plugins
+from flurm.client import choices, plugins
 from flurm.client.errors import CommandError, NotSetUp
 from flurm.client.help import ABOUT, help_text, inquiry, options_of, parse_as
 from flurm.client.hints import for_people
@@ -61,6 +61,10 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
                 told = [VERSION_TEXT] if wish == "version" else [help_text(name), *plugins.present().help_lines()]
                 print(*told, sep="\n", flush=True)
                 return 0
+            own = options_of(name) + plugins.present().options
+            if (answered := choices.answered(name, own, argv, controller)) is not None:
+                sys.stdout.flush()
+                return answered
             if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
                 _check_time_format(name, wanted)
             _warn_of_variables(name)

@@ -14,7 +14,18 @@ from protocol.constants import NO_VAL, MemBind, ProfileFlag, TaskDistribution
 from protocol.hostlist import expand, fold
 from protocol.messages import JobDescription, JobInfo, StepInfo
 
-__all__ = ["FIELDS", "NO_PACK", "Shape", "binding_of", "is_arbitrary", "shape_of", "speed_text", "speeds_asked"]
+__all__ = [
+    "FIELDS",
+    "HINTS",
+    "MEM_BINDS",
+    "NO_PACK",
+    "Shape",
+    "binding_of",
+    "is_arbitrary",
+    "shape_of",
+    "speed_text",
+    "speeds_asked",
+]
 
 _NODES = {"block": int(TaskDistribution.BLOCK), "cyclic": int(TaskDistribution.CYCLIC)}
 _SOCKETS = {"cyclic": 0x10, "block": 0x20, "fcyclic": 0x30}
@@ -54,7 +65,7 @@ def _put_shape(job: JobDescription, options: Options) -> None:
         tell(job, SLURM_THREADS_PER_CORE=str(threads))
 
 
-_HINTS = {
+HINTS = {
     "nomultithread": {"threads_per_core": 1},
     "multithread": {"ntasks_per_core": 0xFFFF},
     "compute_bound": {"threads_per_core": 1},
@@ -69,9 +80,9 @@ def _put_hint(job: JobDescription, options: Options) -> None:
         return
     meant: dict[str, int] = {}
     for word in hint.split(","):
-        if word.lower() not in _HINTS:
+        if word.lower() not in HINTS:
             raise CommandError(f'sbatch: error: unrecognized --hint argument "{word}", see --hint=help')
-        meant = {name: value for name, value in meant.items() if name == "cores_per_socket"} | _HINTS[word.lower()]
+        meant = {name: value for name, value in meant.items() if name == "cores_per_socket"} | HINTS[word.lower()]
     if any(name in options for name in _SAID_MORE_EXACTLY):
         return
     tell(job, SLURM_HINT=hint)
@@ -124,6 +135,7 @@ _USUAL = ("block", "cyclic", "cyclic")
 _KINDS_OF_MEMORY = {"none": MemBind.NONE, "no": MemBind.NONE, "rank": MemBind.RANK, "local": MemBind.LOCAL}
 _BESIDE = {"verbose": MemBind.VERBOSE, "sort": MemBind.SORT, "prefer": MemBind.PREFER}
 _LISTS = {"map_mem": MemBind.MAP, "mask_mem": MemBind.MASK}
+MEM_BINDS = _BESIDE | _KINDS_OF_MEMORY | _LISTS
 _SHORT = {"p": "prefer", "q": "quiet", "v": "verbose"}
 _LISTED = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
 
@@ -149,7 +161,7 @@ def _put_memory(job: JobDescription, options: Options) -> None:
     for word in (_SHORT.get(each, each) for each in said):
         if word == "quiet":
             flags, words = flags & ~MemBind.VERBOSE, [each for each in words if each != "verbose"]
-        elif flag := (_KINDS_OF_MEMORY | _BESIDE | _LISTS).get(word):
+        elif flag := MEM_BINDS.get(word):
             flags, words = flags | flag, [*words, word]
         else:
             raise CommandError(f'sbatch: error: unrecognized --mem-bind argument "{word}"', 255)

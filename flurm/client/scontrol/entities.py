@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
+from flurm.client.choices import FOR_GRES, gres_lines
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.scontrol import kept_up, reservations, resize
@@ -67,6 +68,9 @@ def update(words: list[str], controller: Callable[[], Controller], as_uid: int |
     change = understand(words, time.time())
     if isinstance(change.record, JobDescription):
         found = controller()
+        if (change.record.tres_per_node or "").removeprefix("gres:").lower() in FOR_GRES:
+            print(*gres_lines(found), sep="\n")
+            raise CommandError("No changes specified")
         return change_jobs(change, found, as_uid) or resize.write_scripts(change.record, found)
     if isinstance(change.record, ReservationUpdate):
         try:

@@ -21,6 +21,7 @@ from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag, MemBi
 from protocol.versions import Version
 
 __all__ = [
+    "CPU_BINDS",
     "cpu_bind_of",
     "implied_unit",
     "is_executable",
@@ -30,13 +31,14 @@ __all__ = [
     "with_tasks_of_programs",
 ]
 
-_BINDS = {
-    "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
-    "none": CpuBindType.NONE, "rank": CpuBindType.RANK, "thread": CpuBindType.TO_THREADS, "core": CpuBindType.TO_CORES,
-    "socket": CpuBindType.TO_SOCKETS, "ldom": CpuBindType.TO_LDOMS, "map_cpu": CpuBindType.MAP,
-    "mask_cpu": CpuBindType.MASK, "rank_ldom": CpuBindType.LDRANK, "map_ldom": CpuBindType.LDMAP,
-    "mask_ldom": CpuBindType.LDMASK,
+CPU_BINDS = {
+    "verbose": CpuBindType.VERBOSE, "none": CpuBindType.NONE, "rank": CpuBindType.RANK,
+    "threads": CpuBindType.TO_THREADS, "cores": CpuBindType.TO_CORES, "sockets": CpuBindType.TO_SOCKETS,
+    "ldoms": CpuBindType.TO_LDOMS, "map_cpu": CpuBindType.MAP, "mask_cpu": CpuBindType.MASK,
+    "rank_ldom": CpuBindType.LDRANK, "map_ldom": CpuBindType.LDMAP, "mask_ldom": CpuBindType.LDMASK,
 }  # fmt: skip
+_SHORT = {"v": CpuBindType.VERBOSE, "no": CpuBindType.NONE}
+_BINDS = {word.removesuffix("s"): flag for word, flag in (CPU_BINDS | _SHORT).items()}
 _WITH_A_LIST = CpuBindType.MAP | CpuBindType.MASK | CpuBindType.LDMAP | CpuBindType.LDMASK
 _KINDS_OF_MEMORY = {
     MemBind.NONE: "none", MemBind.RANK: "rank", MemBind.MAP: "map_mem:", MemBind.MASK: "mask_mem:",
