@@ -13,6 +13,7 @@ from tests.thorough import THOROUGH
 LINES = lines_of("sbatch")
 CUT = "a number that does not fit is refused; Debian's sends what is left of it"
 NEWER = "options of releases after 22.05, or before it"
+GOVERNED = "one speed has the governor UserSpace, as under 26.05"
 DIFFERENT = {
     "sbatch -N -1": CUT,
     "sbatch --nodes=99999999999": CUT,
@@ -23,6 +24,8 @@ DIFFERENT = {
     "sbatch --nodelist=n[1": "a list without its end is refused",
     "sbatch --partition=": "the default partition, as under 26.05",
     "sbatch -w n[1-3] -N 2": "any two of them, as under 26.05",
+    **{f"sbatch --cpu-freq={each}": GOVERNED for each in ("high", "medium", "highm1", "2400000")},
+    "SBATCH_CPU_FREQ_REQ=high sbatch": GOVERNED,
     "sbatch --share": NEWER,
     "sbatch -N 2,4": NEWER,
     "sbatch --export=NIL": NEWER,

@@ -10,6 +10,7 @@ from flurm.client.job_fields.reading import NotACount, count, if_any
 from flurm.client.job_fields.row import Column, JobField, Options, line
 from flurm.client.job_fields.told import tell
 from flurm.client.options import takes
+from flurm.client.shortened import find
 from protocol.constants import NO_VAL, MemBind, ProfileFlag, TaskDistribution
 from protocol.hostlist import expand, fold
 from protocol.messages import JobDescription, JobInfo, StepInfo
@@ -176,36 +177,37 @@ def _put_memory(job: JobDescription, options: Options) -> None:
         tell(job, SLURM_MEM_BIND_SORT="sort")
 
 
-_SPEEDS = {0x80000001: "Low", 0x80000002: "Medium", 0x80000003: "High", 0x80000004: "HighM1"}
-_BY_SPEED = {name.lower(): number for number, name in _SPEEDS.items()}
+_SPEEDS = {0x80000001: "Low", 0x80000002: "Medium", 0x80000003: "High", 0x80000004: "Highm1"}
+_BY_SPEED = dict(zip(("lo[w]", "med[ium]", "hi[gh]", "highm1 him1"), _SPEEDS, strict=True))
 _GOVERNORS = {"OnDemand": 0x84000000, "Performance": 0x82000000, "UserSpace": 0x80800000}
 _FORBIDDEN = {"Conservative": 0x88000000, "PowerSave": 0x81000000, "SchedUtil": 0x80400000}
 """What CpuFreqGovernors of slurm.conf does not allow where it says nothing."""
 
 
 def _put_speed(job: JobDescription, options: Options) -> None:
-    """`LOWEST[-HIGHEST[:GOVERNOR]]`, or a governor alone."""
+    """`LOWEST[-HIGHEST[:GOVERNOR]]`, or a governor alone. One speed is held by the governor UserSpace."""
     if not (given := options.get("cpu_freq")):
         return
     span, _, governor = given.partition(":")
-    if not governor and span.lower() in {name.lower() for name in (*_GOVERNORS, *_FORBIDDEN)}:
+    if not governor and find(span, _GOVERNORS | _FORBIDDEN):
         span, governor = "", span
     least, dash, most = span.partition("-")
-    speeds = [_speed(each) for each in (least, most) if each]
+    speeds = [_speed(each) for each in (least, most) if each or dash]
     if governor and span and not dash:
         raise _wrong_speed(f"gov on cpu-frec ({governor}) illegal without max")
     if dash and speeds[0] > speeds[-1]:
         raise _wrong_speed(f"min cpu-frec ({least}) must be < max cpu-freq ({most})")
     if dash:
         job.cpu_freq_min = speeds[0]
+    elif speeds:
+        job.cpu_freq_gov = _GOVERNORS["UserSpace"]
     if speeds:
         job.cpu_freq_max = speeds[-1]
-    words = "-".join(each.capitalize() for each in (least, most) if each)
+    words = "-".join(_SPEEDS.get(each, str(each)) for each in speeds)
     if governor:
-        name = next((each for each in (*_GOVERNORS, *_FORBIDDEN) if each.lower() == governor.lower()), None)
-        if name is None:
+        if (found := find(governor, _GOVERNORS | _FORBIDDEN)) is None:
             raise _wrong_speed(f'unrecognized --cpu-freq argument "{given}"')
-        if name in _FORBIDDEN:
+        if (name := found[0]) in _FORBIDDEN:
             raise _wrong_speed(f"governor of {name} is not allowed in slurm.conf")
         job.cpu_freq_gov = _GOVERNORS[name]
         words = f"{words}:{name}" if words else name
@@ -213,11 +215,11 @@ def _put_speed(job: JobDescription, options: Options) -> None:
 
 
 def _speed(word: str) -> int:
-    if word.isdecimal() and int(word) < 0x80000000:
+    if word.isdecimal() and 0 < int(word) < 0x80000000:
         return int(word)
-    if word.lower() not in _BY_SPEED:
+    if (found := find(word, _BY_SPEED)) is None:
         raise _wrong_speed(f'unrecognized --cpu-freq argument "{word}"')
-    return _BY_SPEED[word.lower()]
+    return found[1]
 
 
 def _wrong_speed(text: str) -> CommandError:
@@ -237,7 +239,7 @@ def speed_text(speed: int) -> str:
     """A processor's speed, which travels in kHz or as a word, or the governor of it."""
     if speed >= _WORDS_FROM:
         names = {number: name for name, number in (_GOVERNORS | _FORBIDDEN).items()}
-        return names.get(speed) or _SPEEDS.get(speed, "Unknown").capitalize()
+        return names.get(speed) or _SPEEDS.get(speed, "Unknown")
     size, unit = next(((size, unit) for size, unit in _HERTZ if speed >= size), (1, ""))
     return f"{speed / size:.2f}".removesuffix(".00") + unit
 
