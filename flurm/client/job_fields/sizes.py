@@ -130,7 +130,7 @@ FIELDS = (
         squeue=Column("TASKS", words="numtasks"),
         show=also("NumTasks", lambda tasks: "N/A" if tasks == NO_VAL else str(tasks))),
     JobField("cpus_per_task", option=takes("cpus_per_task", "c"), put=put_counts,
-        update=Update("CPUsPerTa[sk]", count),
+        update=Update("CPU[sPerTask]", count),
         squeue=Column("CPUS_PER_TASK", write=or_na16, words="cpus-per-task cpuspertask"),
         show=also("CPUs/Task", lambda cpus: "N/A" if cpus == NO_VAL16 else str(cpus))),
     JobField("boards_per_node", squeue=Column("S:C:T", "z", _sockets_cores_threads, words="sct",
