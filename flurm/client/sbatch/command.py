@@ -267,6 +267,7 @@ def _wait(job_id: int, controller: Controller) -> int:
             found = federation.job(job_id, controller, ShowFlag.ALL)
         except Refused as error:
             if error.number == Errno.ESLURM_INVALID_JOB_ID:
+                Voice("sbatch").complain(f"job {job_id} is no longer known; `sacct -j {job_id}` tells how it ended")
                 return 0
             continue
         if all(is_over(job) for job in found):
