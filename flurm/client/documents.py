@@ -71,6 +71,10 @@ class Printer:
         things = next(each for each in THINGS if each.question == question)
         return self.document(things.rows, {things.key: records})
 
+    def statistics(self, stats: Record) -> int:
+        """Print those of the keeper of accounts; the exit status."""
+        return self.document(self._operation("diag/", "slurmdb").answer, {"statistics": stats})
+
     def document(self, rows: Iterable[Row], result: Result | None) -> int:
         """Print one of any rows; the exit status."""
         meta = answers.Meta(self._call, "", "", os.getuid(), os.getgid(), sys.argv)
@@ -86,8 +90,8 @@ class Printer:
             self._call.close()
         return int(bool(self._call.scene.errors))
 
-    def _operation(self, path: str) -> Operation:
-        found = next(each for each in operations.AREAS["slurm"] if each.route == f"GET {path}")
+    def _operation(self, path: str, area: str = "slurm") -> Operation:
+        found = next(each for each in operations.AREAS[area] if each.route == f"GET {path}")
         if found.since > self._call.scene.version:
             raise CommandError(f"{self._program}: error: this is in the versions from {versions.name(found.since)} on")
         return found

@@ -14,7 +14,7 @@ from flurm.client.accounting.asking import Accounts, accounts, moment, unquoted
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
-from flurm.client.sacctmgr import books, configuration, listing, resources, runaways, usage
+from flurm.client.sacctmgr import books, configuration, listing, resources, runaways, statistics, usage
 from flurm.client.sacctmgr.changes import InVain, change
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
@@ -30,14 +30,14 @@ OPTIONS = (
     flag("oneliner", "o"), flag("verbose", "v"), *DOCUMENTS,
 )  # fmt: skip
 Options = dict[str, str | None]
-_KINDS = (*THINGS, *books.BOOKS, "configuration", "resource", "runawayjobs")
+_KINDS = (*THINGS, *books.BOOKS, "configuration", "resource", "runawayjobs", "stats")
 _ENTITIES = {name: name for name in _KINDS} | {"txn": "transaction"}
 _ENTITIES |= dict.fromkeys(("lostjobs", "orphanjobs"), "runawayjobs")
-_IN_DOCUMENTS = ("account", "association", "cluster", "qos", "tres", "user", "wckey")
+_IN_DOCUMENTS = ("account", "association", "cluster", "qos", "stats", "tres", "user", "wckey")
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
     "delete": "delete", "remove": "delete", "ping": "ping", "dump": "dump", "load": "load", "rollup": "rollup",
-    "archive": "archive", "reconfigure": "reconfigure",
+    "archive": "archive", "reconfigure": "reconfigure", "clear": "clear", "shutdown": "shutdown",
 }  # fmt: skip
 VOCABULARY = {"Commands": _VERBS, "Entities": sorted(_KINDS)}
 
@@ -68,12 +68,18 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
                 _end_runaways(words[2:], options, asked, controller())
             case "list" if kind == "resource":
                 resources.show(words[2:], asked, options)
+            case "list" if kind == "stats":
+                return _show_statistics(words[2:], options, asked, controller())
             case "list":
                 return _list(kind, words[2:], options, asked, controller())
             case "dump":
                 dump(words[1:], asked, controller().config.slurm_user)
             case "reconfigure":
                 asked.ask(Dbd.DBD_RECONFIG, None)
+            case "clear":
+                asked.ask(table.named(" ".join(words[1:]), {"stats": Dbd.DBD_CLEAR_STATS}, "entity"), None)
+            case "shutdown":
+                _shut_down(words, asked)
             case "rollup":
                 _roll_up(words[1:], options, asked)
             case "archive":
@@ -122,6 +128,22 @@ def _list(kind: str, words: list[str], options: Options, asked: Accounts, contro
     from flurm.client.documents import Printer
 
     return Printer("sacctmgr", options, controller).listed(question, records)
+
+
+def _show_statistics(words: list[str], options: Options, asked: Accounts, controller: Controller) -> int:
+    stats = asked.ask(Dbd.DBD_GET_STATS, None)
+    if options.keys() & {"json", "yaml"}:
+        from flurm.client.documents import Printer
+
+        return Printer("sacctmgr", options, controller).statistics(stats)
+    print(*statistics.lines(stats, words), sep="\n")
+    return 0
+
+
+def _shut_down(words: list[str], asked: Accounts) -> None:
+    if [word.lower() for word in words] != ["shutdown"]:
+        raise ValueError("`shutdown`, in full and alone, ends the accounting daemon")
+    asked.ask(Dbd.DBD_SHUTDOWN, None)
 
 
 def _wipe(wipes: list[usage.Wipe], options: Options, controller: Controller) -> int:

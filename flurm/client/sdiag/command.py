@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
 
 from flurm.client import clusters, texts
 from flurm.client.connection import VERSION, Controller
+from flurm.client.counted import Calls, stamp
 from flurm.client.errors import CommandError, Refused
 from flurm.client.options import DOCUMENTS, UsageError, flag, parse, takes
 from protocol.codec import message_name
@@ -28,22 +28,7 @@ OPTIONS = (
 _RULE = "*" * 55
 
 
-class _Calls(NamedTuple):
-    """Requests of one kind, or of one user."""
-
-    number: int
-    made: int
-    total_us: int
-
-    @property
-    def mean_us(self) -> int:
-        return self.total_us // (self.made or 1)
-
-    def __str__(self) -> str:
-        return f"count:{self.made:<6} ave_time:{self.mean_us:<6} total_time:{self.total_us}"
-
-
-Order = Callable[[_Calls], int]
+Order = Callable[[Calls], int]
 _ORDERS: dict[str, Order] = {
     "sort_by_id": lambda calls: calls.number,
     "sort_by_time": lambda calls: -calls.total_us,
@@ -79,14 +64,10 @@ def _ask(controller: Controller, command: StatsCommand, failure: str) -> StatsRe
         raise CommandError(f"{failure}: {error}", 255) from error
 
 
-def _moment(when_s: int) -> str:
-    return f"{texts.clock(when_s)} ({when_s})"
-
-
 def _controller(stats: StatsResponse) -> Iterator[str]:
     yield _RULE
-    yield f"sdiag output at {_moment(stats.req_time)}"
-    yield f"Data since      {_moment(stats.req_time_start)}"
+    yield f"sdiag output at {stamp(stats.req_time)}"
+    yield f"Data since      {stamp(stats.req_time_start)}"
     yield _RULE
     yield f"Server thread count:  {stats.server_thread_count}"
     yield f"Agent queue size:     {stats.agent_queue_size}"
@@ -98,7 +79,7 @@ def _controller(stats: StatsResponse) -> Iterator[str]:
     yield f"Jobs completed: {stats.jobs_completed}"
     yield f"Jobs canceled:  {stats.jobs_canceled}"
     yield f"Jobs failed:    {stats.jobs_failed}\n"
-    yield f"Job states ts:  {_moment(stats.job_states_ts)}"
+    yield f"Job states ts:  {stamp(stats.job_states_ts)}"
     yield f"Jobs pending:   {stats.jobs_pending}"
     yield f"Jobs running:   {stats.jobs_running}\n"
 
@@ -126,7 +107,7 @@ def _backfill(stats: StatsResponse) -> Iterator[str]:
     yield f"\tTotal backfilled jobs (since last stats cycle start): {stats.bf_last_backfilled_jobs}"
     yield f"\tTotal backfilled heterogeneous job components: {stats.bf_backfilled_het_jobs}"
     yield f"\tTotal cycles: {stats.bf_cycle_counter}"
-    yield f"\tLast cycle when: {_moment(stats.bf_when_last_cycle)}"
+    yield f"\tLast cycle when: {stamp(stats.bf_when_last_cycle)}"
     yield f"\tLast cycle: {stats.bf_cycle_last}"
     yield f"\tMax cycle:  {stats.bf_cycle_max}"
     yield from mean("Mean cycle", stats.bf_cycle_sum)
@@ -143,10 +124,10 @@ def _backfill(stats: StatsResponse) -> Iterator[str]:
 
 def _requests(stats: StatsResponse, order: Order) -> Iterator[str]:
     yield "Remote Procedure Call statistics by message type"
-    for calls in sorted(map(_Calls, stats.rpc_type_id, stats.rpc_type_cnt, stats.rpc_type_time), key=order):
+    for calls in sorted(map(Calls, stats.rpc_type_id, stats.rpc_type_cnt, stats.rpc_type_time), key=order):
         yield f"\t{_name(calls.number):40}({calls.number:5}) {calls}"
     yield "\nRemote Procedure Call statistics by user"
-    for calls in sorted(map(_Calls, stats.rpc_user_id, stats.rpc_user_cnt, stats.rpc_user_time), key=order):
+    for calls in sorted(map(Calls, stats.rpc_user_id, stats.rpc_user_cnt, stats.rpc_user_time), key=order):
         yield f"\t{texts.user_name(calls.number):16}({calls.number:8}) {calls}"
     yield "\nPending RPC statistics"
     if not stats.rpc_queue_type_id:
