@@ -21,6 +21,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.reservations import Wish
 from flurm.core.records.steps import StepSpec, id_of
+from flurm.core.records.tables import put_node
 from flurm.core.records.triggers import Trigger
 from flurm.core.records.used import Gauge, Used
 from flurm.core.watching import watched
@@ -239,6 +240,13 @@ def test_a_run_keeps_its_result_where_the_job_is_requeued_after_its_end(ledger):
     ledger.clean(job)
     ledger.requeue(job)
     assert [each.state for each in ledger.sacct()] == [JobState.FAILED, JobState.PENDING]
+
+
+def test_a_run_on_preferred_nodes_has_these_as_its_constraint_and_the_next_one_not_yet(ledger):
+    ledger.cluster = put_node(ledger.cluster, ledger.cluster.nodes["n2"].with_(features=("new",)))
+    ledger.cluster = ledger.cluster.with_(shape_version=ledger.cluster.shape_version + 1)
+    ledger.requeue(ledger.start(digest="script", prefer="new"))
+    assert [each.constraints for each in ledger.sacct()] == ["new", None]
 
 
 def test_a_script_that_requeues_its_job_in_its_trap_keeps_its_exit_code(ledger):

@@ -154,7 +154,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
     told = DbdJobStart(
         account=spec.account or (association.account if association else None),
         assoc_id=association.id if association else 0,
-        constraints=job.features,
+        constraints=spec.features if job.state is JobState.PENDING else job.features,
         container=spec.container,
         db_index=index_of(job.id, queued_s),
         eligible_time=0 if shown.is_blocked(was if job.state.is_finished else job) else max(job.startable_s, queued_s),
