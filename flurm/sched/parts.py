@@ -89,7 +89,8 @@ class PartsFinder:
             is_drawn = any(shape.reservation and not job.spec.reservation for job, shape, _ in prepared)
             if is_drawn:
                 return BEHIND
-            return self._prospects.bar_of_all(prepared) or self._waiting.verdict_together(parts, every)
+            closed = [*map(self._screen.closed_to, every)]
+            return self._prospects.bar_of_all(prepared) or self._waiting.verdict_together(parts, every, closed)
         placed = self._prospects.all_within_limits(prepared, places, self._placer)
         return self._prospects.all_in_the_long_run(prepared, placed) if isinstance(placed, Verdict) else placed
 

@@ -13,7 +13,7 @@ import msgspec
 from flurm.core.places.placement import NODES_UNAVAILABLE, Free, fits_when_idle
 from flurm.core.records.bits import as_mask
 from flurm.core.records.enums import Reason
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.scheduling import Backfilling
 from flurm.sched import shapes, together
@@ -81,31 +81,39 @@ class Waiting:
             return found
         return self._promise(job, shape, found, closed_at, ignored) if self._deserves(job, least_priority) else found
 
-    def verdict_together(self, parts: list[Job], every: list[Shape]) -> Verdict:
+    def verdict_together(self, parts: list[Job], every: list[Shape], closed: list[ClosedAt | None]) -> Verdict:
         """Why the parts of a heterogeneous job wait; they are promised one moment. They block all their lanes, unless
-        a reservation is in the way of one."""
-        timeline, eligible = self._timeline, [shape.eligible for shape in every]
+        the nodes of one are out of service or reserved."""
+        eligible, found = [shape.eligible for shape in every], self._unavailable_to_a_part(parts, every)
+        if found is not None and found.reservation is None:
+            return found
         unfenced = [dataclasses.replace(shape, fence=Fence(shape.fence.own)) for shape in every]
-        if together.places(unfenced, eligible, self.idle, timeline.now_s) is None:
+        if together.places(unfenced, eligible, self.idle, self._timeline.now_s) is None:
             return Verdict(Reason.RESOURCES, "The nodes in service have no room for all parts at once")
         lanes = {(shape.partition.name, shape.reservation) for shape in every}
-        if (found := self._unavailable_to_a_part(parts, every)) is None:
+        if found is None:
             found = BEHIND if lanes <= self.blocked else Verdict(Reason.RESOURCES, blocks=True)
             self.blocked |= lanes
             self.blocked_nodes |= reduce(or_, eligible)
         if all(self._promised[lane, found.reservation] >= self._depth for lane in lanes):
             return found
         self._promised.update((lane, found.reservation) for lane in lanes)
+        return msgspec.structs.replace(found, start_s=self._promise_together(parts[0], every, closed))
+
+    def _promise_together(self, job: Job, every: list[Shape], closed: list[ClosedAt | None]) -> int:
+        """The moment; 0 where there is none."""
+        timeline = self._timeline
         widest, longest_s = max(every, key=lambda e: e.demand.cpus), max(each.duration_s for each in every)
         for at_s, _, then, window in timeline.chances(widest.demand, widest.eligible, longest_s, fence=widest.fence):
             if any(shape.fence.is_over(at_s) for shape in every):
                 break
-            if places := together.places(every, eligible, window, at_s):
+            open_ = [shape.eligible & ~(at(at_s) if at else 0) for shape, at in zip(every, closed, strict=True)]
+            if places := together.places(every, open_, window, at_s):
                 for shape, place in zip(every, places, strict=True):
-                    timeline.promise(parts[0].id, at_s, shape.duration_s, place, then)
+                    timeline.promise(job.id, at_s, shape.duration_s, _kept_for(shape, place, then), then)
                     then.take(place)
-                return msgspec.structs.replace(found, start_s=at_s)
-        return found
+                return at_s
+        return 0
 
     def _unavailable(self, shape: Shape) -> Verdict | None:
         if not shape.is_looked_into:
@@ -133,10 +141,7 @@ class Waiting:
         if found is None or (window_s and found[0] > timeline.now_s + window_s) or shape.fence.is_over(found[0]):
             return verdict
         start_s, allocation, then = found
-        if shape.alone:
-            cores = then.layout.all_cores
-            allocation = allocation.with_(shares=tuple(e.with_(cores=cores[e.node]) for e in allocation.shares))
-        timeline.promise(job.id, start_s, shape.duration_s, allocation, then)
+        timeline.promise(job.id, start_s, shape.duration_s, _kept_for(shape, allocation, then), then)
         return msgspec.structs.replace(verdict, start_s=start_s, nodes=as_mask(allocation.node_mask))
 
     def _spoken_for(self, shape: Shape) -> str | None:
@@ -145,3 +150,9 @@ class Waiting:
             return None
         others = shape.eligible & self.idle.usable & ~self.blocked_nodes
         return None if fits_when_idle(shape.demand, self.idle.layout, others) else NODES_UNAVAILABLE
+
+
+def _kept_for(shape: Shape, place: Allocation, free: Free) -> Allocation:
+    """All cores of its nodes, where it shares them with no other user."""
+    cores = free.layout.all_cores
+    return place.with_(shares=tuple(e.with_(cores=cores[e.node]) for e in place.shares)) if shape.alone else place

@@ -1,6 +1,5 @@
 """The engine has a large plan carried out piece by piece, so that other commands come in between."""
 
-
 import pytest
 
 from actors.queue_manager import QueueManager
