@@ -67,7 +67,7 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str], role: Role = 
     site_nodes = _nodes(conf, found.get("slurmd_port", 6818), warnings, faults)
     usual = {"disable_root_jobs": found.get("disable_root_jobs", False)}
     by_name = {each.name: each for each in site_nodes}
-    site_partitions = tuple(_settled(each, warnings) for each in _partitions(conf, by_name, usual, faults))
+    site_partitions = tuple(nodes.settled(each, warnings) for each in _partitions(conf, by_name, usual, faults))
     warnings += _of_no_memory(conf)
     found["node_defaults"] = {key: each.value for key, each in conf.defaults["NodeName"].items()}
     found["node_sets"] = {
@@ -110,15 +110,6 @@ def _of_no_memory(conf: Parsed) -> list[str]:
 
 def _is_without_memory(settings: Mapping[str, Setting]) -> bool:
     return "DefMemPerCPU" in settings and settings["DefMemPerCPU"].value == "0"
-
-
-def _settled(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:
-    """A partition without a default time limit that is beyond its own, which Slurm drops."""
-    limit, default = partition.max_time, partition.default_time
-    if limit is None or default is None or default <= limit:
-        return partition
-    warnings.append(f"partition {partition.name}: DefaultTime is beyond MaxTime; ignored")
-    return msgspec.structs.replace(partition, default_time=None)
 
 
 class Faults:

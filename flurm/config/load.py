@@ -20,6 +20,7 @@ import flurm.config.settings as settings
 import flurm.config.slurm_table as slurm_table
 from flurm.config.errors import nearest
 from flurm.config.machine import Machine, this_machine
+from flurm.config.oddities import oddities_of
 from flurm.config.own_names import nodes_here
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
 from flurm.config.roles import Role
@@ -88,6 +89,7 @@ class _Loader:
         power.check(config, self.warnings)
         if self.role is Role.CONTROLLER:
             config = burst_buffer.with_terms(config, self.warnings)
+            self.warnings += oddities_of(config)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
     def _site(self) -> "from_slurm.Site | None":
@@ -265,7 +267,7 @@ class _Loader:
                 raise self.file.error(
                     f"expected one default partition, {other.name} is one already", (*at, "default"), True
                 )
-            found[each.name] = each
+            found[each.name] = nodes.settled(each, self.warnings)
         return tuple(found.values())
 
     def _partition(self, config: Config, table: dict[str, Any], at: KeyPath, *, only: bool) -> PartitionConfig:
@@ -280,6 +282,8 @@ class _Loader:
             "disable_root_jobs": config.disable_root_jobs,
         } | given
         top, own = config.max_time_limit, given["max_time"]
+        if own == 0:
+            raise self.file.error("expected a minute or more; leave it out for max_time_limit", (*at, "max_time"), own)
         if top is not None and (own is None or own > top):
             raise self.file.error(
                 f"expected at most max_time_limit ({top} minutes)", (*at, "max_time"), table["max_time"]

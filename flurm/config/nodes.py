@@ -86,6 +86,15 @@ def joined_by(slurmd: SlurmdConfig, partition: PartitionConfig) -> PartitionConf
     return msgspec.structs.replace(partition, nodes=(*partition.nodes, slurmd.node_name))
 
 
+def settled(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:
+    """A partition without a default time limit that is beyond its own, which Slurm drops."""
+    limit, default = partition.max_time, partition.default_time
+    if limit is None or default is None or default <= limit:
+        return partition
+    warnings.append(f"partition {partition.name}: DefaultTime is beyond MaxTime; ignored")
+    return msgspec.structs.replace(partition, default_time=None)
+
+
 def only_partition(config: Config) -> PartitionConfig:
     """Return the partition of a cluster that configures none: every node, the cluster's time limits.
 

@@ -53,8 +53,8 @@ CLUSTER = (
     Key("schedule_interval", POSITIVE),
     Key("scheduler_parameters", v.any_text),
     Key("max_job_count", POSITIVE),
-    Key("default_time_limit", v.minutes),
-    Key("max_time_limit", v.minutes),
+    Key("default_time_limit", v.time_limit),
+    Key("max_time_limit", v.time_limit),
     Key("raft_election_timeout", v.pair, restart=True),
     Key("raft_heartbeat_interval", POSITIVE, restart=True),
     Key("raft_snapshot_interval", POSITIVE),
@@ -92,7 +92,7 @@ CLUSTER = (
     Key("max_mem_per_node", v.memory_or_unlimited),
     Key("enforce_part_limits", v.enforce_part_limits),
     Key("priority_type", v.one_of("priority/multifactor", "priority/basic")),
-    Key("preempt_type", v.text),
+    Key("preempt_type", v.preempt_type),
     Key("preempt_mode", v.words_of("OFF", "CANCEL", "GANG", "PRIORITY", "REQUEUE", "SUSPEND", "WITHIN")),
     Key("job_requeue", v.flag),
     Key("job_file_append", v.flag),
@@ -218,7 +218,7 @@ PARTITION = (
     Key("suspend_time", v.seconds_or_never),
     Key("suspend_timeout", v.seconds),
     Key("topology", v.name),
-    Key("tres_billing_weights", v.text),
+    Key("tres_billing_weights", v.weights),
 )
 
 CLUSTER_TABLES = {

@@ -48,7 +48,7 @@ def own_settings(texts: Mapping[str, str]) -> dict[str, object]:
 def check_words(given: Mapping[str, object], file: Source, warnings: list[str]) -> None:
     """Look at the words in what flurm.toml's own keys say, such as scheduler_parameters. Raises ConfigError."""
     for key in SLURM_CONF.keys:
-        if key.name in KEYS and key.sets in given:
+        if (key.name in KEYS or key.name == "SelectTypeParameters") and key.sets in given:
             _checked(key, given[key.sets], file, (key.sets,), warnings)
 
 

@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Iterable
 
 from flurm.core.places.licenses import parse as parse_licenses
+from flurm.core.policy.tres import weights_in
 
 Parser = Callable[[object], object]
 
@@ -100,6 +101,13 @@ def minutes(value: object) -> int | None:
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 0xFFFFFFF0:
         return value
     return -(-_span_s(value, "minutes") // 60)
+
+
+def time_limit(value: object) -> int | None:
+    """The same, and not 0: that means no limit to sbatch, and here would end each job as it starts."""
+    if (found := minutes(value)) == 0:
+        raise ValueError('expected a minute or more, or "unlimited"')
+    return found
 
 
 def exact_minutes(value: object) -> int | None:
@@ -254,6 +262,20 @@ def licenses(value: object) -> str:
     except ValueError:
         raise ValueError('expected names with counts, like "matlab:4,ansys:2"') from None
     return text
+
+
+def weights(value: object) -> str:
+    """What resources count for, as Slurm's text ("CPU=1,Mem=0.25G")."""
+    weights_in(found := text(value))
+    return found
+
+
+PREEMPT_TYPES = ("preempt/none", "preempt/partition_prio", "preempt/qos")
+
+
+def preempt_type(value: object) -> object:
+    """One of these, with or without "preempt/"."""
+    return one_of(*PREEMPT_TYPES)(value if "/" in str(value) else f"preempt/{value}")
 
 
 def gres(value: object) -> str:

@@ -251,7 +251,7 @@ SCHEDULER = Kind(
     text=lambda plugin: "sched/builtin" if plugin == "flurm_sched_fifo" else "sched/backfill",
 )
 ACCOUNTING_PLUGIN = _word("accounting plugin", "accounting_storage/none", "accounting_storage/slurmdbd")
-PREEMPT_PLUGIN = _word("preempt plugin", "preempt/none", "preempt/partition_prio", "preempt/qos")
+PREEMPT_PLUGIN = _word("preempt plugin", *v.PREEMPT_TYPES)
 NODE_STATE = _word("node state", "UNKNOWN", "CLOUD", "DOWN", "DRAIN", "EXTERNAL", "FAIL", "FAILING", "FUTURE", "IDLE")
 PARTITION_STATE = _word("partition state", "UP", "DOWN", "DRAIN", "INACTIVE")
 PART_LIMITS = Kind(

@@ -1,0 +1,65 @@
+"""Slips in a flurm.toml: none is taken without a word, and the word leads to what was meant."""
+
+import pytest
+
+from tests.config.test_check_config import told
+from tests.config.test_load import loaded, refusal
+
+NODE, PARTITION = '[[flurm.nodes]]\nname = "n"\n', '[[flurm.partitions]]\nname = "p"\n'
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('preempt_type = "preempt/qso"', "preempt/qos"),
+        ('select_type_parameters = "CR_Core_Mem"', "2: select_type_parameters"),
+        (PARTITION + 'tres_billing_weights = "cpu:1"', "4: partitions[0].tres_billing_weights"),
+        ("default_time_limit = 0", '"unlimited"'),
+        ('max_time_limit = "0:00"', '"unlimited"'),
+        (PARTITION + "max_time = 0", "4: partitions[0].max_time = 0"),
+    ],
+)
+def test_a_value_that_cannot_be_honoured_is_refused(tmp_path, text, said):
+    assert said in refusal(tmp_path, f"[flurm]\n{text}\n")
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (NODE + 'gres = "gpu:2:a100"', "node n: gres"),
+        (NODE + 'gres = "gpu=2"', "node n: gres"),
+        (NODE + 'gres = "2"', "node n: gres"),
+        (NODE + 'cpu_bind = "cors"', "node n: 'cors'"),
+        (NODE + 'address = "10.0.0.1:7001"', "node n: the address"),
+        ('[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.1"', "n[1-3]: all at 10.0.0.1"),
+        (PARTITION + 'cpu_bind = "cors"', "partition p: 'cors'"),
+        (PARTITION + 'alternate = "mian"', "mian"),
+        (PARTITION + "min_nodes = 3\nmax_nodes = 2", "at least 3"),
+        ('preempt_mode = "requeue"', "no job is preempted"),
+    ],
+)
+def test_a_value_that_does_not_do_what_it_seems_to_is_warned_of(tmp_path, text, said):
+    (warning,) = loaded(tmp_path, f"[flurm]\n{text}\n").warnings
+    assert said in warning
+
+
+def test_so_it_is_in_a_slurm_conf(tmp_path):
+    assert "nodes n[1-2]: 'cors'" in told(tmp_path, "slurm.conf", "NodeName=n[1-2] CpuBind=cors")["warnings"][0]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'preempt_type = "qos"\npreempt_mode = "requeue"\nselect_type_parameters = ""',
+        'preempt_mode = "gang"\nselect_type_parameters = "cr_cpu,CR_LLN"',
+        NODE + 'gres = "gpu:1g.5gb:2(S:0,1),gpu:3090:1,gpu:t4,nic,bw:lustre:no_consume:4G"\naddress = "::1"',
+        '[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.1"\nstate = "FUTURE"',
+    ],
+)
+def test_what_is_right_is_taken_without_a_word(tmp_path, text):
+    assert not loaded(tmp_path, f"[flurm]\n{text}\n").warnings
+
+
+def test_a_default_time_beyond_the_limit_does_not_keep_jobs_waiting_for_ever(tmp_path):
+    config = loaded(tmp_path, PARTITION + "max_time = 120\ndefault_time = 240\n")
+    assert (config.partitions[0].default_time, len(config.warnings)) == (None, 1)
