@@ -30,7 +30,9 @@ def locate(text: str) -> dict[Path, int]:
 
 
 def nearest_line(lines: dict[Path, int], path: Path) -> int | None:
-    """Return the line of path, or of the closest thing around it."""
+    """Return the line of path, of the first thing within it, or of the closest thing around it."""
+    if path not in lines and (within := [line for each, line in lines.items() if each[: len(path)] == path]):
+        return min(within)
     while path and path not in lines:
         path = path[:-1]
     return lines.get(path)

@@ -1,5 +1,6 @@
 """The [flurm] table of a flurm.toml with the place of each key, so that every message names file and line."""
 
+import datetime
 import re
 import tomllib
 from collections.abc import Mapping
@@ -8,6 +9,7 @@ from typing import Any
 
 import flurm.config.settings as settings
 from flurm.config.errors import ConfigError, nearest
+from flurm.config.meant import key_meant, line_meant
 from flurm.config.toml_lines import Path as KeyPath
 from flurm.config.toml_lines import locate, nearest_line
 
@@ -32,7 +34,9 @@ class Source:
         except tomllib.TOMLDecodeError as error:
             place = re.search(r" \(at line (\d+), column \d+\)", str(error))
             what = str(error).replace(place[0], "") if place else str(error)
-            raise ConfigError(f"not TOML: {what}", file=str(path), line=int(place[1]) if place else None) from error
+            line = int(place[1]) if place else None
+            hint = line_meant(text.split("\n")[line - 1]) if line else None
+            raise ConfigError(f"not TOML: {what}", file=str(path), line=line, suggestion=hint) from error
         return cls(str(path), _flurm_table(document, str(path), locate(text)), locate(text))
 
     def override(self, overrides: Mapping[str, object]) -> None:
@@ -63,8 +67,9 @@ class Source:
             if name in other:
                 continue
             if name not in known:
-                hint = nearest(name, [*known, *other])
-                raise self.error("unknown key", (*at, name), short(value), hint)
+                raise self.error("unknown key", (*at, name), short(value), key_meant(name, keys, other))
+            if isinstance(value, datetime.time):  # to TOML 02:00:00 is a time of day
+                raise self.error("expected in quotes", (*at, name), str(value))
             try:
                 found[known[name].target] = known[name].parse(value)
             except ValueError as wrong:
@@ -102,7 +107,9 @@ def _flurm_table(document: dict[str, Any], file: str, lines: dict[KeyPath, int])
         if name == "flurm" and isinstance(value, dict):
             continue
         hint = f"{name} under [flurm]" if name in names else nearest(name, ["flurm", *names])
+        if name in names and short(value) is None:
+            hint = f"[flurm.{name}]" if isinstance(value, dict) else f"[[flurm.{name}]]"
         raise ConfigError(
-            "unknown key", file=file, line=lines.get((name,)), key=name, value=short(value), suggestion=hint
+            "unknown key", file=file, line=nearest_line(lines, (name,)), key=name, value=short(value), suggestion=hint
         )
     return document.get("flurm", {})

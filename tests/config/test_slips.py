@@ -63,3 +63,27 @@ def test_what_is_right_is_taken_without_a_word(tmp_path, text):
 def test_a_default_time_beyond_the_limit_does_not_keep_jobs_waiting_for_ever(tmp_path):
     config = loaded(tmp_path, PARTITION + "max_time = 120\ndefault_time = 240\n")
     assert (config.partitions[0].default_time, len(config.warnings)) == (None, 1)
+
+
+@pytest.mark.parametrize(
+    ("text", "end"),
+    [
+        (PARTITION + "max_array_size = 5", "did you mean max_array_size under [flurm]?"),
+        ("max_jobs_per_user = 5", "did you mean max_jobs_per_user under [[flurm.partitions]]?"),
+        ("cpus = 5", "did you mean cpus under [[flurm.nodes]] or [flurm.slurmd]?"),
+        ('prolog = "/bin/true"', "did you mean Prolog under [flurm.slurm]?"),
+        ('private_data = "jobs"', "did you mean PrivateData under [flurm.slurm]?"),
+        ("SlurmdTimeout = 5", "did you mean heartbeat_timeout?"),
+        (NODE + "NodeAddr = 5", "did you mean address?"),
+        (NODE + "gpus = 2", "did you mean gres?"),
+        ("\n[[flurm.node]]", "3: node: unknown key; did you mean nodes?"),
+        ("\n[[nodes]]", "3: nodes: unknown key; did you mean [[flurm.nodes]]?"),
+        ("max_time_limit = 02:00:00", "max_time_limit = '02:00:00': expected in quotes"),
+        ("max_time_limit = 48:00:00", 'did you mean max_time_limit = "48:00:00"?'),
+        (NODE + "memory = 64G  # each", 'did you mean memory = "64G"?'),
+        ("job_requeue = False", "did you mean job_requeue = false?"),
+        ("kill_wait = 1\nkill_wait = 2", "3: not TOML: Cannot overwrite a value"),
+    ],
+)
+def test_a_refusal_names_the_line_and_what_was_meant(tmp_path, text, end):
+    assert refusal(tmp_path, f"[flurm]\n{text}\n").endswith(end)
