@@ -2,13 +2,14 @@
 
 Every mistake is told at once, with file, line, key and the nearest right name, the files beside it included. Exit
 status: 0 where nothing is wrong, else 1; the last line says what that costs. A FILE named slurmdbd.conf is checked for
-flurmdbd.
+flurmdbd. Without FILE it is $SLURM_CONF, else /etc/slurm/slurm.conf.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 
 from flurm.cli.site_programs import unrunnable
 from flurm.cli.site_scripts import missing_for_scripts
-from flurm.config.drop_in import is_controller_here, load_drop_in
+from flurm.config.drop_in import is_controller_here, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.from_slurm import interpret
 from flurm.config.load import load
@@ -39,7 +40,7 @@ _Verdict = tuple[list[ConfigError], list[str], list[Finding], str]
 
 
 @click.command("check-config", help=__doc__)
-@click.argument("file", type=click.Path(dir_okay=False), default="/etc/slurm/slurm.conf")
+@click.argument("file", type=click.Path(dir_okay=False), default=lambda: str(slurm_conf_path(None)))
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def command(file: str, as_json: bool) -> None:
     """Check the slurm.conf FILE."""
@@ -51,6 +52,8 @@ def command(file: str, as_json: bool) -> None:
         raise click.UsageError(
             f"it is checked with its slurm.conf: `flurm check-config {path.with_name('slurm.conf')}`"
         )
+    if os.access(path, os.F_OK) and not path.is_file():
+        raise click.UsageError(f"{file} is no regular file: save it, beside the files that go with it")
     check = _of_slurmdbd_conf if path.name == SLURMDBD_CONF.file else _of_slurm_conf
     errors, warnings, found, outcome = check(file)
     if as_json:

@@ -190,3 +190,13 @@ def test_the_verdict_says_what_a_mistake_costs(tmp_path, line, files, verdict):
         (tmp_path / file).write_text("Nonsense=1\n")
     done = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")])
     assert (done.exit_code, done.output.splitlines()[-1].partition(": ")[2]) == (1, f"{verdict}; mend what is wrong.")
+
+
+def test_without_a_name_the_file_is_checked_that_slurmctld_would_read(tmp_path):
+    (tmp_path / "new.conf").write_text("Foo=1\n")
+    assert "new.conf:1: Foo" in CliRunner().invoke(command, env={"SLURM_CONF": str(tmp_path / "new.conf")}).output
+
+
+def test_what_is_no_file_is_not_called_a_wrong_one():
+    result = CliRunner().invoke(command, ["/dev/null"])
+    assert (result.exit_code, "save it" in result.output) == (2, True)
