@@ -28,6 +28,7 @@ from flurm.client.connection import own_signer
 from flurm.client.errors import NotSetUp
 from flurm.config import Config, ConfigError, tls_files
 from flurm.config.drop_in import load_drop_in, slurm_conf_path
+from flurm.config.load import STANDARD_FILES
 from flurm.config.reconfigure import check_texts
 from flurm.config.select_types import doubt_about_slurmd
 from flurm.config.slurmconf import State, read_slurm_conf
@@ -126,6 +127,12 @@ def command(
         show(asking.where, answers, imported, in_vain, None if dry_run else directory)
         if not as_json:
             click.echo(_what_next(dry_run, shutdown, directory, len(config.controllers)))
+        if directory.resolve() != Path(config.state_dir).resolve():
+            click.echo(
+                f"Warning: FLURM's slurmctld looks in {config.state_dir}, and kills the jobs that it lacks. Before its "
+                f'start, put state_dir = "{directory}" below [flurm] in {config.source or STANDARD_FILES[0]}.',
+                err=True,
+            )
 
 
 @contextlib.contextmanager

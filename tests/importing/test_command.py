@@ -162,3 +162,9 @@ def test_slurmctld_is_not_ended_for_nodes_that_could_read_no_message_afterwards(
     assert "add SelectType=select/linear" in capsys.readouterr().err
     slurmctld.shut_down.assert_not_called()
     assert flurm(["import", "--from", "localhost", "--dry-run", "-f", conf(more="SelectType=select/linear\n")]) == 0
+
+
+@pytest.mark.parametrize(("state", "is_told"), [("state", True), ("state/flurm", False)])
+def test_a_state_that_slurmctld_would_pass_over_is_warned_of(conf, slurmctld, capsys, tmp_path, state, is_told):
+    assert flurm(["import", "--from", "localhost", "-f", conf(), "--state", str(tmp_path / state)]) == 0
+    assert ("state_dir = " in capsys.readouterr().err) == is_told
