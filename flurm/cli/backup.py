@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import socket
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -38,16 +39,18 @@ def command() -> None:
 @command.command("create")
 @config_option
 @json_option
-@file_argument
-def create(config_path: Path | None, as_json: bool, file: Path) -> None:
+@click.argument("file", type=click.Path(dir_okay=False))
+def create(config_path: Path | None, as_json: bool, file: str) -> None:
     """Write the state of the cluster, with scripts and environments of its jobs, to FILE (a .tar.gz).
 
     The controller goes on meanwhile. Where none is running the state directory is read instead. Accounts are in it, and
     their history unless that is in a database of its own; configuration and keys are not.
     """
-    if str(file) == "-":
+    if file == "-":
         raise click.UsageError("a backup does not go to the standard output: name a file, and pass that on")
-    config, target = read_config(config_path), file.absolute()
+    if file.endswith("/"):
+        raise click.UsageError(f"{file} means a folder: name a file, such as {file}flurm.tar.gz")
+    config, target = read_config(config_path), Path(file).absolute()
     try:
         backup.check_replaceable(target)
     except StorageError as error:
@@ -99,9 +102,10 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
     keep_files_from_others()
     try:
         sites = site_without_state(config) if config_path is None else None
-        if sites is not None and backup.check(file).cluster == sites.cluster_name:
-            config = sites
-        manifest = backup.restore(file, Path(config.state_dir), force, alone(config), hold=hold)
+        with contextlib.nullcontext(file) if sites is None else _to_read_twice(file) as source:
+            if sites is not None and backup.check(source).cluster == sites.cluster_name:
+                config = sites
+            manifest = backup.restore(source, Path(config.state_dir), force, alone(config), hold=hold)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
@@ -128,6 +132,18 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
             "Start the controller. Then, for each other one: delete raft, snapshots and blobs in its state directory,"
             " start it with `raft_bootstrap = false`, and `flurm cluster add` it."
         )
+
+
+@contextlib.contextmanager
+def _to_read_twice(file: Path) -> Iterator[Path]:
+    """The file, or a copy of what comes through a pipe."""
+    if not file.is_fifo():
+        yield file
+        return
+    with file.open("rb") as pipe, tempfile.NamedTemporaryFile(prefix="flurm-piped-backup-") as copy:
+        shutil.copyfileobj(pipe, copy)
+        copy.flush()
+        yield Path(copy.name)
 
 
 def _others_running(config: Config) -> Iterator[str]:

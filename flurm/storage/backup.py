@@ -57,6 +57,7 @@ _ON_ITS_WAY = re.compile(r".+\.\d+-\d+\.tmp|backup-[0-9a-f]{32}\.tar\.gz")
 """Names of `replacing`, and of `on_its_way`."""
 _ABANDONED_S = 3600
 _ADVICE = "Take another backup; nothing was restored from this one."
+_IF_WRAPPED = "It does not begin as a file of `flurm backup create`: if it was compressed anew or encrypted, undo that."
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -84,8 +85,8 @@ class Manifest(msgspec.Struct, frozen=True):
 class DamagedBackup(CorruptFile):
     """A backup is not what was written."""
 
-    def __init__(self, path: Path, problem: str) -> None:
-        super().__init__(path, 0, problem, _ADVICE)
+    def __init__(self, path: Path, problem: str, advice: str = _ADVICE) -> None:
+        super().__init__(path, 0, problem, advice)
 
 
 def create(
@@ -276,7 +277,9 @@ def _files(file: Path) -> Generator[tuple[str, bytes], None, None]:
             while stream.read(1024 * 1024):
                 pass
     except (tarfile.TarError, EOFError, zlib.error, gzip.BadGzipFile) as error:
-        raise DamagedBackup(file, f"expected a .tar.gz that can be read to its end: {error}") from error
+        may_be_wrapped = expected is None and isinstance(error, tarfile.TarError | gzip.BadGzipFile)
+        advice = f"{_IF_WRAPPED} Else: {_ADVICE.lower()}" if may_be_wrapped else _ADVICE
+        raise DamagedBackup(file, f"expected a .tar.gz that can be read to its end: {error}", advice) from error
     except OSError as error:
         raise from_os_error("reading", file, error) from error
     if expected is None or expected:

@@ -2,6 +2,7 @@
 
 import os
 import socket
+import subprocess
 import sys
 import threading
 from pathlib import Path
@@ -86,14 +87,17 @@ def test_flurm_start_begins_one_that_is_named_beside_a_sites(tmp_path, host_with
 
 @thorough_only
 @pytest.mark.parametrize(("name", "meant"), [("c", "sites"), ("another", "own")])
-def test_a_sites_backup_is_restored_where_slurmctld_looks_also_on_a_new_disk(tmp_path, host_with, name, meant):
+@pytest.mark.parametrize("piped", [False, True])
+def test_a_sites_backup_is_restored_where_slurmctld_looks_also_on_a_new_disk(tmp_path, host_with, name, meant, piped):
     conf = tmp_path / "slurm.conf"
     conf.write_text(conf.read_text().replace("localhost", f"{socket.gethostname().partition('.')[0]}(127.0.0.1)"))
     (tmp_path / "sites").mkdir()
     with running(tmp_path) as old:
         until(lambda: old.system.env.published.in_charge)
     create_from(Path(old.config.state_dir), tmp_path / "backup", name)
-    done = CliRunner().invoke(backup.restore, [str(tmp_path / "backup")], catch_exceptions=False)
+    with subprocess.Popen(["cat", tmp_path / "backup"], stdout=subprocess.PIPE) as cat:
+        file = f"/dev/fd/{cat.stdout.fileno()}" if piped else str(tmp_path / "backup")
+        done = CliRunner().invoke(backup.restore, [file], catch_exceptions=False)
     assert [each.parts[-3] for each in tmp_path.glob("*/flurm/raft")] == [meant], done.output
     assert (f"{tmp_path}/sites/flurm, for `slurmctld`" in done.output) == (meant == "sites")
 
