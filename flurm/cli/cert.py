@@ -145,7 +145,7 @@ def _make_authority(directory: Path, cluster: str, days: int, force: bool) -> No
 
 
 def _check_name(name: str) -> None:
-    if not name or "/" in name or "," in name or name.startswith("."):
+    if not name or "/" in name or "," in name or "[" in name[1:] or name.startswith("."):
         raise click.UsageError(f"expected the name of a controller, found {name!r}")
 
 

@@ -16,14 +16,39 @@ __all__ = ["fault_in_words", "tell_of_fault", "with_suggestion"]
 _UNKNOWN = re.compile(r"No such command '(.*?)'\.", re.S)
 _ELSEWHERE = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
 """What other programs call it."""
+_RECONFIGURE = "`flurm scontrol reconfigure` has the configuration read again."
+_DRAIN = "For one node: `flurm scontrol update nodename=NODE state=drain reason=WHY`."
+_RESUME = "For one node: `flurm scontrol update nodename=NODE state=resume`."
+_OTHERWISE = {
+    "restore": "`flurm backup restore FILE` restores a backup.",
+    "restart": "`flurm stop`, then `flurm start`; running jobs go on.",
+    "reconfigure": _RECONFIGURE,
+    "reload": _RECONFIGURE,
+    "drain": _DRAIN,
+    "nodes drain": _DRAIN,
+    "resume": _RESUME,
+    "nodes resume": _RESUME,
+    "stop": "This one is for the controller; `flurm cancel JOB` ends a job.",
+    "status": "For a job: `flurm show JOB`.",
+    "hold": "For a job: `flurm scontrol hold JOB`.",
+    "release": "For a job: `flurm scontrol release JOB`.",
+    "requeue": "For a job: `flurm scontrol requeue JOB`.",
+}
+"""Words that are no command here, or one that does something else than people try with it."""
+_OTHER_OPERANDS = re.compile(r"Got unexpected extra|Missing argument|No such command '\d")
 
 
 def with_suggestion(error: click.UsageError, further: Iterable[str]) -> click.UsageError:
     """The error with the commands that may have been meant, where it is about one; `flurm` itself has `further`."""
     context, unknown = error.ctx, _UNKNOWN.match(error.message)
+    path = context.command_path.partition(" ")[2] if context else ""
+    if path in _OTHERWISE and _OTHER_OPERANDS.match(said := error.format_message()):
+        return click.UsageError(f"{said.rstrip('.')}. {_OTHERWISE[path]}", context)
     if unknown is None or context is None or not isinstance(context.command, click.Group):
         return error
     typed = unknown[1].lower()
+    if advice := _OTHERWISE.get(f"{path} {typed}".strip()):
+        return click.UsageError(f"{unknown[0]} {advice}", context)
     known = [*context.command.list_commands(context), *(() if context.parent else further)]
     meant = [each for each in known if each == _ELSEWHERE.get(typed) or (len(typed) > 1 and each.startswith(typed))]
     meant = list(dict.fromkeys([*meant, *difflib.get_close_matches(typed, known, 1 if meant else 2, 0.65)]))[:3]

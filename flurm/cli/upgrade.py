@@ -32,8 +32,10 @@ def command(config_path: Path | None, whole_cluster: bool, rollback: bool, dry_r
     fails, everything is as it was, and the exit status is 1. With --cluster that holds for all controllers together;
     the release must lie at the same place on each.
     """
-    if rollback == (release is not None) or (rollback and dry_run):
+    if rollback == (release is not None):
         raise click.UsageError("name a release, or give --rollback")
+    if rollback and dry_run:
+        raise click.UsageError("--rollback has no --dry-run: `flurm versions` shows the release before")
     config = read_config(config_path)
     where = place_of(release or "", Path(config.state_dir) / DIRECTORY)
     if whole_cluster:
