@@ -49,7 +49,7 @@ def _tell(name: str, controller: Controller) -> None:
         ends = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
         click.echo(f"Job {name} does not wait: of its tasks {ends}.")
         return
-    waiting = [each for each in records if jobs.base(each) in _WAITING]
+    waiting = sorted((each for each in records if jobs.base(each) in _WAITING), key=tasks_of)
     for job in waiting or [min(records, key=jobs.is_over)]:
         click.echo(_why(job, controller))
 

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 import flurm
 from flurm.api.options import described
-from flurm.cli import everyday, logs, run, wait, why
+from flurm.cli import everyday, logs, run, show, wait, why
 from flurm.client import following, remembered
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -160,3 +160,13 @@ def test_logs_tells_of_a_job_that_was_cancelled_before_its_start(controller):
 def test_the_short_commands_tell_how_times_and_sizes_are_written(controller, option, example):
     with pytest.raises(click.ClickException, match=example), click.Context(run.command), everyday._in_own_words():
         everyday.submitted([option, "true"], controller, may_be_array=False)
+
+
+def test_why_tells_of_a_requeued_task_in_its_place(controller, monkeypatch):
+    monkeypatch.setitem(SHOWN, 12, [*SHOWN[12], record(15, JobState.PENDING, 1, array_job_id=12)])
+    assert said(why, "12") == ["of 15", "of 12"]
+
+
+def test_show_takes_tasks_as_the_queue_prints_them(controller):
+    heads = [line.split()[2] for line in said(show, "12_[4-8%2]") if line.startswith("JobId")]
+    assert heads == ["ArrayTaskId=4", "ArrayTaskId=6-8"]
