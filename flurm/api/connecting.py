@@ -35,6 +35,8 @@ class Connection(AnyRelease):
     def __init__(self, file: Path | None) -> None:
         self.file, self.made_s = file, time.monotonic()
         is_toml = file is not None and file.suffix == ".toml"
+        if file is not None and not is_toml and not os.path.isfile(file):  # noqa: PTH113 a closed folder would raise
+            raise Unreachable(f"{file}: expected a slurm.conf or a flurm.toml that exists")
         try:
             toml, named = (file, {}) if is_toml else (None, {"slurm_conf": str(file)})
             config = load(toml, overrides=named, role=Role.COMMAND) if file else None

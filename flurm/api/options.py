@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import numbers
 import os
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -13,6 +14,7 @@ from flurm.api.earlier import check_forgotten
 from flurm.api.errors import plain
 from flurm.api.handle import check_cluster, log
 from flurm.api.names import Named, number_of, several
+from flurm.cli.forms import with_form
 from flurm.client import submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
@@ -33,9 +35,9 @@ _BY_KEYWORD = {name.replace("-", "_"): option for option in submitting.OPTIONS f
 _BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"]}
 _ELSEWHERE = {
     "timeout_min": "time", "mem_gb": "mem", "queue": "partition", "cwd": "chdir", "stdout": "output", "stderr": "error",
-    "n_jobs": "max_workers", "shell": None,
+    "n_jobs": "max_workers", "shell": None, "cores": "cpus",
 }  # fmt: skip
-"""Keywords of submitit, subprocess and joblib, to which the nearest spelling here means something else."""
+"""Keywords of submitit, dask, subprocess and joblib, to which the nearest spelling here means something else."""
 _MOMENTS = ("begin", "deadline")
 _SPANS = ("time", "time_min", "delay_boot")
 
@@ -65,7 +67,7 @@ def described(
     try:
         job = submitting.described(script, typed, line, controller)
     except (CommandError, UsageError) as error:
-        raise ValueError(plain(error)) from None
+        raise ValueError(with_form(plain(error))) from None
     for unknown in check_forgotten(earlier, controller):
         log.warning("after: no job %s is known, or no longer; nothing waits for it", unknown)
     kept = [each for each in job.environment if each and each.partition("=")[0] not in env]
@@ -92,6 +94,8 @@ def given(options: Mapping[str, Value]) -> Given:
             raise TypeError(f"{keyword} is given twice, by two of its names")
         if option.argument is Argument.NONE and value is not True:
             raise TypeError(f"{keyword}={value!r}: expected True or False")
+        if option.dest in submitting.PATHS and not isinstance(value, str | os.PathLike):  # as subprocess.PIPE is
+            raise TypeError(f"{keyword}={value!r}: expected a path")
         is_alone = value is True and option.argument is not Argument.REQUIRED
         text = None if is_alone else _text(keyword, value)
         found[option.dest] = os.path.expanduser(text) if text and option.dest in submitting.PATHS else text  # noqa: PTH111
@@ -168,4 +172,6 @@ def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:
 
 
 def _word(value: object) -> str:
-    return str(value) if isinstance(value, float) else _text("command", value)
+    if isinstance(value, bool) or not isinstance(value, str | os.PathLike | numbers.Real):
+        raise TypeError(f"a word of a command is a text, a path or a number, not {value!r}")
+    return _text("command", value) if isinstance(value, str | os.PathLike | numbers.Integral) else str(value)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from flurm.cli.forms import with_form
 from flurm.client import submitting
 from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller, configured
@@ -22,12 +23,6 @@ __all__ = ["PASSES_ON", "as_slurms", "cluster", "config_among", "say", "submitte
 
 PASSES_ON = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 """For commands that take the options of one of Slurm's."""
-_FORMS = (
-    ("time|time-min", "minutes, or a form such as 2:00:00 (two hours) or 1-12 (a day and a half)"),
-    ("mem|mem-per-cpu|mem-per-gpu|tmp", "a whole number with K, M, G or T, such as 1500M"),
-    ("begin|deadline", "a form such as 16:00, now+2hours, tomorrow or 2030-01-31T16:00"),
-)
-"""What sbatch does not say of values that it refuses."""
 
 
 def as_slurms(config_path: Path | None, name: str, *words: str) -> int:
@@ -53,9 +48,7 @@ def _in_own_words() -> Iterator[None]:
     except Refused as error:
         raise click.ClickException(error.message or str(error)) from error
     except (CommandError, NotSetUp) as error:
-        text = re.sub("(sbatch|stats): error: ", "", str(error))
-        forms = (form for options, form in _FORMS if re.fullmatch(f"Invalid --(?:{options}) specification", text))
-        raise click.ClickException(": expected ".join([text, *forms])) from error
+        raise click.ClickException(with_form(re.sub("(sbatch|stats): error: ", "", str(error)))) from error
 
 
 def config_among(words: Sequence[str], config_path: Path | None) -> Path | None:

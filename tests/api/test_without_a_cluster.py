@@ -11,6 +11,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from fractions import Fraction
 from pathlib import Path
 
 import pytest
@@ -87,7 +88,13 @@ def test_the_two_passes_of_an_hour_that_comes_twice_are_told_apart():
     [
         ("true", {"partiton": "a"}, TypeError, "did you mean 'partition'"),
         ("true", {"memory": 1}, TypeError, "did you mean 'mem"),
-        ("true", {"mem": "lots"}, ValueError, "^Invalid --mem specification$"),
+        ("true", {"mem": "lots"}, ValueError, "^Invalid --mem specification: expected a whole number with"),
+        ("true", {"time": "2h"}, ValueError, "2:00:00"),
+        ("true", {"error": subprocess.STDOUT}, TypeError, "error=-2: expected a path"),
+        ("true", {"output": subprocess.DEVNULL}, TypeError, "output=-3: expected a path"),
+        ("true", {"cores": 2}, TypeError, "did you mean 'cpus'"),
+        (["train", ["--rate", "1"]], {}, TypeError, "a word of a command"),
+        (["train", None], {}, TypeError, "a word of a command"),
         ("true", {"mem": 1, "mem_mb": 2}, TypeError, "twice"),
         ("true", {"mem": 1, "mem_per_cpu": 2}, ValueError, "mutually exclusive"),
         ("true", {"cpus": 0}, ValueError, "Invalid numeric value"),
@@ -266,3 +273,12 @@ def test_a_file_is_found_by_the_name_of_its_host_or_of_its_node(name, tmp_path, 
     monkeypatch.setattr("flurm.client.steps.nodes.told_of", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org"))
     job = wire.JobInfo(job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log")
     assert list(Output(None).news(job, "stdout", must=True)) == [b"here"]
+
+
+def test_a_word_of_a_command_may_be_a_real_number_that_is_no_float():
+    assert "train 1/2" in described(["train", Fraction(1, 2)], {}, {}, Controller([], NoneSigner(0, 0, "here"))).script
+
+
+def test_a_cluster_is_named_by_a_file():
+    with pytest.raises(flurm.Unreachable, match="ctl:6817: expected a slurm"):
+        flurm.Cluster("ctl:6817").nodes()
