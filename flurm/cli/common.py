@@ -37,6 +37,8 @@ from flurm.storage.files import write_atomically
 
 CONTROLLER_LOG = "flurm.log"
 """Where `flurm start` has the controller print, in log_dir."""
+STARTING_FD = "FLURM_STARTING_FD"
+"""The variable in which `flurm start` tells its controller the descriptor of `starting`."""
 STREAM_TIMEOUT_S = 30.0
 LONGEST_S = 86400
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")

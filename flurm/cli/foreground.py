@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 import structlog
 
-from flurm.cli.common import CONTROLLER_LOG, read_config, refuse_root_on_slurm_users_state
+from flurm.cli.common import CONTROLLER_LOG, STARTING_FD, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, told_to_systemd
 from flurm.cli.main import config_option
@@ -19,6 +19,7 @@ from flurm.collector import hide_tables
 from flurm.config import ConfigError, find_file, load
 from flurm.log_levels import NAMES
 from flurm.storage.errors import StorageError
+from flurm.storage.lock import starting
 
 log = structlog.get_logger(__name__)
 
@@ -34,15 +35,19 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     SIGTERM and SIGINT end it, SIGHUP reads the configuration again, SIGUSR2 opens a log anew that was moved away.
     Running jobs go on when it ends.
     """
+    keep_files_from_others()
+    started = told_to_systemd() if os.environ.get("NOTIFY_SOCKET") else stay
+    config = read_config(config_path, to_start=True)
+    refuse_root_on_slurm_users_state(config)
+    inherited = os.environ.pop(STARTING_FD, "")
+    mark = click.get_current_context().with_resource(contextlib.ExitStack())
+    mark.enter_context(starting(Path(config.state_dir), int(inherited) if inherited.isdecimal() else None))
+    # These take long to load, in which time `flurm stop` would know of no start.
     from flurm import client_conf
     from flurm.application import Application, StartFailed
     from flurm.embedded_node import machine_as_before
     from flurm.otp import StartError
 
-    keep_files_from_others()
-    started = told_to_systemd() if os.environ.get("NOTIFY_SOCKET") else stay
-    config = read_config(config_path, to_start=True)
-    refuse_root_on_slurm_users_state(config)
     log_file = logs.Streams.at(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.begin(log_level or config.log_level, log_file)
     on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
@@ -56,6 +61,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
         serving.start_controller(application, log_file)
     except (StorageError, StartFailed, ConfigError, StartError) as error:
         raise click.ClickException(str(error)) from error
+    mark.close()
     name, address = config.cluster_name, serving.address_of(application)
     if awaited := serving.announce(application, state_dir=config.state_dir):
         said = f"FLURM is up on {address}, and waits for cluster {name}: {awaited}"

@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import CONTROLLER_LOG, NotRunning, ask, read_config, refuse_root_on_slurm_users_state
+from flurm.cli.common import CONTROLLER_LOG, STARTING_FD, NotRunning, ask, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import config_option
 from flurm.cli.mistakes import fault_in_words
@@ -25,7 +25,7 @@ from flurm.config import Config
 from flurm.config.nearby import CLIENT_CONF, CONTROL_SOCKET
 from flurm.node.daemon import LOG as NODE_LOG
 from flurm.storage import trusted_paths
-from flurm.storage.lock import starting
+from flurm.storage.lock import hand_on, starting
 
 READY_TIMEOUT_S = 600.0
 """A start syncs a dozen times, and reads all of the state."""
@@ -60,11 +60,12 @@ def command(config_path: Path | None) -> None:
     refuse_root_on_slurm_users_state(config)
     keep_files_from_others()
     log_path = Path(config.log_dir) / CONTROLLER_LOG
-    with starting(Path(config.state_dir)):
-        child = _begun(config, config_path, log_path)
-        from flurm import client_conf  # takes long to load, in which time `flurm stop` would know of no start
+    with starting(Path(config.state_dir)) as mark:
+        child = _begun(config, config_path, log_path, mark)
+        hand_on(mark, child.process.pid)
+    from flurm import client_conf  # takes long to load, in which time `flurm stop` would know of no start
 
-        status = _up(config, child, log_path)
+    status = _up(config, child, log_path)
     if _serves(status):
         _await_own_node(config, child)
         click.echo(f"FLURM serves cluster {status['cluster']} on {status['address']} (pid {status['pid']})")
@@ -85,13 +86,15 @@ def command(config_path: Path | None) -> None:
 class _Child:
     """The controller's process, and what it has logged since it began."""
 
-    def __init__(self, arguments: list[str], environment: dict[str, str], log_path: Path) -> None:
+    def __init__(
+        self, arguments: list[str], environment: dict[str, str], log_path: Path, mark: int | None = None
+    ) -> None:
         with os.fdopen(trusted_paths.open_log(log_path), "ab") as log_file:
             self._log_path, self._began = log_path, log_file.tell()
             try:
                 self.process = subprocess.Popen(
                     arguments, stdin=subprocess.DEVNULL, stdout=log_file, stderr=log_file, start_new_session=True,
-                    cwd="/", env=environment,
+                    cwd="/", env=environment, pass_fds=() if mark is None else (mark,),
                 )  # fmt: skip
             except BlockingIOError as error:
                 raise click.ClickException("this user may have no more processes; raise `ulimit -u`") from error
@@ -136,14 +139,15 @@ def _environment(config: Config) -> dict[str, str]:
     return found
 
 
-def _begun(config: Config, config_path: Path | None, log_path: Path) -> _Child:
+def _begun(config: Config, config_path: Path | None, log_path: Path, mark: int | None) -> _Child:
     """Start the controller. Raises ClickException where it could not log."""
     arguments = [sys.executable, "-P", "-m", "flurm.cli.main", "foreground"]
     if config_path is not None:
         arguments += ["--config", str(config_path.resolve())]
+    inherited = {} if mark is None else {STARTING_FD: str(mark)}
     try:
         os.close(trusted_paths.make_directory(log_path.parent))
-        return _Child(arguments, _environment(config), log_path)
+        return _Child(arguments, _environment(config) | inherited, log_path, mark)
     except OSError as error:
         key = "state_dir" if log_path.is_relative_to(config.state_dir) else "log_dir"
         raise click.ClickException(f"cannot log to {log_path}: {error.strerror}; name another {key}") from error

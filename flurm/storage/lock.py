@@ -2,7 +2,8 @@
 
 The lock is the kernel's (flock on ``lock``, see ``owner_lock``), so it goes with its process, however that ends.
 What stands in the file is only there to be read: pid, host and start time of the owner. A controller takes a
-second to get that far; meanwhile the command that starts it has ``starting``, which keeps nobody out.
+second to get that far; meanwhile it has ``starting``, which keeps nobody out. The command that starts it takes that
+first and hands it on, so that somebody has it also where that command is interrupted.
 """
 
 from __future__ import annotations
@@ -85,30 +86,40 @@ def holder_here(directory: Path) -> int | None:
 
 
 @contextlib.contextmanager
-def starting(directory: Path) -> Iterator[None]:
-    """Have `holder_here` name this process while it starts a controller. What is in the way is the controller's to
-    tell: nothing is raised."""
+def starting(directory: Path, inherited: int | None = None) -> Iterator[int | None]:
+    """Have `holder_here` name this process while it starts a controller; gives the descriptor, which a child may
+    inherit. What is in the way is the controller's to tell: nothing is raised."""
+    fd = inherited
     with contextlib.ExitStack() as held:
         with contextlib.suppress(OSError):
-            os.close(trusted_paths.make_directory(directory))
-            fd = owner_lock.take(directory / _STARTING)
+            if fd is None:
+                os.close(trusted_paths.make_directory(directory))
+                fd = owner_lock.take(directory / _STARTING)
+                _sign(fd)
+            os.set_inheritable(fd, False)
             held.callback(os.close, fd)
-            held.callback(_remove, directory / _STARTING)
-            _sign(fd)
-        yield
+            held.callback(_remove_own, directory / _STARTING)
+        yield fd
 
 
-def _remove(path: Path) -> None:
+def hand_on(fd: int | None, pid: int) -> None:
+    """Have `holder_here` name the child that has inherited what `starting` gave."""
+    if fd is not None:
+        with contextlib.suppress(OSError):
+            _sign(fd, pid)
+
+
+def _remove_own(path: Path) -> None:
     with contextlib.suppress(OSError):
-        path.unlink()
+        if _holder(path).get("pid") in (None, os.getpid()):
+            path.unlink()
 
 
-def _sign(fd: int) -> None:
+def _sign(fd: int, pid: int | None = None) -> None:
     since = datetime.now(UTC).isoformat(timespec="seconds")
-    owner = json.dumps({"pid": os.getpid(), "host": socket.gethostname(), "since": since})
+    owner = json.dumps({"pid": pid or os.getpid(), "host": socket.gethostname(), "since": since})
     try:
-        os.ftruncate(fd, 0)
-        os.pwrite(fd, owner.encode() + b"\n", 0)
+        os.ftruncate(fd, os.pwrite(fd, owner.encode() + b"\n", 0))  # one that is handed on is never found empty
     except OSError:
         # A full disk takes the name tag, not the lock.
         os.ftruncate(fd, 0)

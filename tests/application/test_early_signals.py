@@ -109,6 +109,16 @@ def test_flurm_stop_waits_for_a_controller_that_has_no_socket_yet(tmp_path, goes
             daemon.terminate()
 
 
+HALTS = """
+import os, sys
+
+def halt(event, given):
+    if event == "import" and given[0] == {module!r} and "foreground" in sys.argv:
+        with open({gate!r}) as gate:
+            "waiting" in gate.read() or os._exit(1)
+
+sys.addaudithook(halt)
+"""
 STARTER = """
 import sys
 from flurm.cli import start
@@ -139,3 +149,25 @@ def test_flurm_stop_waits_for_a_flurm_start_whose_controller_has_no_lock_yet(tmp
         again = subprocess.run(stopping, check=False, **pipes)
     assert ("waiting" in first, rest, stop.returncode) == (True, "stopped\n", 0)
     assert "no controller is running" in again.stdout and "takes no jobs yet" not in said
+
+
+@thorough_only
+@pytest.mark.parametrize("command", ["foreground", "start"], ids=["a bare foreground", "a start that was killed"])
+def test_flurm_stop_waits_for_a_controller_that_still_loads_its_code(tmp_path, command):
+    path, gate = str(write_config(tmp_path)), tmp_path / "gate"
+    os.mkfifo(gate)
+    (tmp_path / "sitecustomize.py").write_text(
+        HALTS.format(gate=str(gate), module="flurm.application" if command == "foreground" else "click")
+    )
+    flurm = [sys.executable, "-m", "flurm.cli.main"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    env = os.environ | {"PYTHONPATH": str(tmp_path)}
+    with subprocess.Popen([*flurm, command, "--config", path], env=env) as starter:
+        with gate.open("w") as verdict:
+            if command == "start":
+                starter.kill()
+                starter.wait()
+            stop = subprocess.Popen([*flurm, "stop", "--config", path], **pipes)
+            verdict.write(first := stop.stdout.readline())
+        with stop:
+            assert ("waiting" in first, stop.stdout.read()) == (True, "stopped\n")
