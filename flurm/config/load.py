@@ -126,8 +126,8 @@ class _Loader:
             "checkpoint_dir": f"{state}/checkpoint",
         } | usual
         found = {key: self._path(base.get(key, value)) for key, value in usual.items()}
-        of_keys = ("jwks", "jwt_key", "munge_key", "munge_socket", "slurm_key")
-        files = {key: self._path(base[key]) for key in of_keys if base.get(key)}
+        optional = ("accounting_archive_dir", "jwks", "jwt_key", "munge_key", "munge_socket", "slurm_key")
+        files = {key: self._path(base[key]) for key in optional if base.get(key)}
         tls = {"raft_ca": "ca.pem", "raft_certificate": "cert.pem", "raft_key": "key.pem"}
         files |= {key: self._path(base.get(key, f"{state}/tls/{name}")) for key, name in tls.items()}
         return {"state_dir": state} | found | files

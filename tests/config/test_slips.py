@@ -87,3 +87,7 @@ def test_a_default_time_beyond_the_limit_does_not_keep_jobs_waiting_for_ever(tmp
 )
 def test_a_refusal_names_the_line_and_what_was_meant(tmp_path, text, end):
     assert refusal(tmp_path, f"[flurm]\n{text}\n").endswith(end)
+
+
+def test_archives_lie_relative_to_the_file_as_all_else_does(tmp_path):
+    assert loaded(tmp_path, '[flurm]\naccounting_archive_dir = "old"').accounting_archive_dir == str(tmp_path / "old")
