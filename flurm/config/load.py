@@ -282,8 +282,6 @@ class _Loader:
             "disable_root_jobs": config.disable_root_jobs,
         } | given
         top, own = config.max_time_limit, given["max_time"]
-        if own == 0:
-            raise self.file.error("expected a minute or more; leave it out for max_time_limit", (*at, "max_time"), own)
         if top is not None and (own is None or own > top):
             raise self.file.error(
                 f"expected at most max_time_limit ({top} minutes)", (*at, "max_time"), table["max_time"]

@@ -49,6 +49,8 @@ def _of_partition(partition: PartitionConfig, config: Config) -> Iterator[str]:
         yield f"its alternate, {partition.alternate}, is no partition of this configuration"
     if partition.max_nodes is not None and partition.min_nodes > partition.max_nodes:
         yield f"no job has at least {partition.min_nodes} nodes and at most {partition.max_nodes}"
+    if partition.max_time == 0:
+        yield 'no job starts within a time limit of 0; none is written "unlimited"'
     yield from _of_binding(partition.cpu_bind)
 
 

@@ -103,13 +103,6 @@ def minutes(value: object) -> int | None:
     return -(-_span_s(value, "minutes") // 60)
 
 
-def time_limit(value: object) -> int | None:
-    """The same, and not 0: that means no limit to sbatch, and here would end each job as it starts."""
-    if (found := minutes(value)) == 0:
-        raise ValueError('expected a minute or more, or "unlimited"')
-    return found
-
-
 def exact_minutes(value: object) -> int | None:
     """The same in seconds, and not rounded up."""
     return None if is_unlimited(value) else _span_s(value, "minutes")

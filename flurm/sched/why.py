@@ -262,7 +262,7 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
                     f"cannot start as it is: it asks for {size >> 20} MiB, and pool {pool.name} has {pool.total >> 20}"
                 )
         case Reason.PARTITION_TIME_LIMIT:
-            minutes = time_limit_of(job, partition)
+            minutes = time_limit_of(job, partition) or 1
             asked = "unlimited time" if minutes == UNLIMITED else counted(minutes, "minute")
             return f"cannot start as it is: it asks for {asked}, and {there} allows {partition.max_time_min} minutes"
         case Reason.PARTITION_NODE_LIMIT:

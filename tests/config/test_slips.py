@@ -14,9 +14,6 @@ NODE, PARTITION = '[[flurm.nodes]]\nname = "n"\n', '[[flurm.partitions]]\nname =
         ('preempt_type = "preempt/qso"', "preempt/qos"),
         ('select_type_parameters = "CR_Core_Mem"', "2: select_type_parameters"),
         (PARTITION + 'tres_billing_weights = "cpu:1"', "4: partitions[0].tres_billing_weights"),
-        ("default_time_limit = 0", '"unlimited"'),
-        ('max_time_limit = "0:00"', '"unlimited"'),
-        (PARTITION + "max_time = 0", "4: partitions[0].max_time = 0"),
     ],
 )
 def test_a_value_that_cannot_be_honoured_is_refused(tmp_path, text, said):
@@ -35,6 +32,8 @@ def test_a_value_that_cannot_be_honoured_is_refused(tmp_path, text, said):
         (PARTITION + 'cpu_bind = "cors"', "partition p: 'cors'"),
         (PARTITION + 'alternate = "mian"', "mian"),
         (PARTITION + "min_nodes = 3\nmax_nodes = 2", "at least 3"),
+        ('max_time_limit = "0:00"', '"unlimited"'),
+        (PARTITION + "max_time = 0", "partition p: no job starts"),
         ('preempt_mode = "requeue"', "no job is preempted"),
     ],
 )
@@ -51,6 +50,7 @@ def test_so_it_is_in_a_slurm_conf(tmp_path):
     "text",
     [
         'preempt_type = "qos"\npreempt_mode = "requeue"\nselect_type_parameters = ""',
+        "default_time_limit = 0",
         'preempt_mode = "gang"\nselect_type_parameters = "cr_cpu,CR_LLN"',
         NODE + 'gres = "gpu:1g.5gb:2(S:0,1),gpu:3090:1,gpu:t4,nic,bw:lustre:no_consume:4G"\naddress = "::1"',
         '[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.1"\nstate = "FUTURE"',

@@ -190,6 +190,8 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     spec = entitlement.completed(cluster, command.spec)
     if (refusal := entitlement.refusal(cluster, spec, command.task_count)) is not None:
         return refusal
+    if spec.time_limit_min == 0 and command.spec.time_limit_min is None:  # DefaultTime=0 has users name theirs
+        return Rejected(Refusal.INVALID_TIME_LIMIT)
     if lacks_its_least_time(cluster, spec):
         return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
     if names_unknown_nodes(cluster, spec.excluded_nodes):

@@ -109,7 +109,7 @@ def misfit_of(layout: Layout, wanted: Wanted, demand: Demand, partition: Partiti
         return Misfit(reason=Reason.PARTITION_NODE_LIMIT)
     if wanted.max_nodes is not None and wanted.max_nodes < partition.min_nodes:
         return Misfit(reason=Reason.PARTITION_NODE_LIMIT, too_few_nodes=True)
-    if wanted.time_limit_min is not None and wanted.time_limit_min > partition.max_time_min:
+    if (wanted.time_limit_min or 1) > partition.max_time_min:
         return Misfit(reason=Reason.PARTITION_TIME_LIMIT)
     if wanted.max_nodes is not None and partition.max_nodes < wanted.max_nodes < UNLIMITED:
         return Misfit(reason=Reason.PARTITION_NODE_LIMIT)
