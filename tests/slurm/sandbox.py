@@ -6,7 +6,7 @@ the users alice (1001) and bob (1002) exist, their homes are `/mnt/alice` and `/
 in `/mnt/cluster`, `/etc/slurm`, `/run` and `/dev/shm` are private, and a munged serves `/run/munge`. So several
 clusters can live side by side on one host, always at the same paths and ports, and what programs print hardly needs any
 normalisation. Everything in it dies with `close()`, or with the process that made it. `/tmp` and `/var/tmp` are the
-host's: the checkout may lie there.
+host's: the checkout may lie there. A FLURM that root has on the host is hidden.
 
 A Debian root of another release can be attached as `foreign_root`: programs then run in it by chroot, on the same
 files. Needs root, util-linux, iproute2 and munge.
@@ -42,6 +42,7 @@ mount -t tmpfs -o mode=755 tmpfs /run
 mount -t tmpfs tmpfs /dev/shm
 mkdir -p /run/munge /etc/slurm /mnt/etc /mnt/cluster /mnt/alice /mnt/bob /mnt/root
 mount -t tmpfs -o mode=755 tmpfs /etc/slurm
+for d in /etc /var/lib /var/log /var/spool; do [ ! -d $d/flurm ] || mount -t tmpfs -o mode=755 tmpfs $d/flurm; done
 chown 1001:1001 /mnt/alice; chown 1002:1002 /mnt/bob
 echo "$passwd" > /mnt/etc/passwd; echo "$group" > /mnt/etc/group
 echo '127.0.0.1 ctl localhost n1 n2 n3 n4' > /mnt/etc/hosts
