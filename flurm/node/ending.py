@@ -62,7 +62,10 @@ class Ending:
         return self._oom_kills
 
     def begin(self, grace_s: float) -> None:
-        """SIGCONT and SIGTERM now, SIGKILL after the grace; who wants it sooner gets it sooner."""
+        """SIGCONT and SIGTERM now, SIGKILL after the grace; who wants it sooner gets it sooner. What is suspended has
+        no grace, as on slurmd: its CPUs may be another job's."""
+        if self._is_suspended and not self.has_begun:
+            self._kill_at_s = time.monotonic()
         deadline_s = time.monotonic() + grace_s
         if self._kill_at_s is None:
             everything = self.everyone()

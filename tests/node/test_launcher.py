@@ -391,3 +391,13 @@ def test_a_signal_that_there_is_not_does_not_cost_the_job(node, signum):
     assert f"signal {signum} was not sent" in node.output(1)
     pipe.write_text("go\n")
     assert os.waitstatus_to_exitcode(node.wait_for(StepEnded, 1).wait_status) == 3
+
+
+def test_a_job_that_is_ended_while_suspended_does_not_run_again(node):
+    node.launcher.launch(batch(1, "trap 'exit 0' TERM CONT; : > begun; sleep 600 & wait", node.work))
+    pid = node.wait_for(StepStarted, 1).pid
+    wait_until((node.work / "begun").exists)
+    node.launcher.suspend(1)
+    wait_until(lambda: state_of(pid) == "T")
+    node.launcher.terminate(1, 600)
+    assert exit_code(node.wait_for(StepEnded, 1)) == -signal.SIGKILL
