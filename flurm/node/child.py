@@ -29,6 +29,8 @@ class Child:
         self.begins = False
         self.is_declined = False
         """Whether the `starter` has left it to Python."""
+        self.is_told_to_end = False
+        """Whether it was sent SIGTERM or SIGKILL with its step: then its status does not say what went wrong."""
         self.failure: dict[str, Any] | None = None
         self.wait_status: int | None = None
 

@@ -249,8 +249,10 @@ class SrunStep(StepManager):
             self._serve(20)
 
     def _outcome(self) -> dict[str, Any]:
-        """How the step ended here: by the first signal that ended a task, else with the highest exit status."""
-        statuses = [self._status_of(child) for child in self.tasks]
+        """How the step ended here: by the first signal that ended a task, else with the highest exit status. Where
+        tasks have failed by themselves, those that were ended afterwards do not count."""
+        failed = [child for child in self.tasks if child.wait_status and not child.is_told_to_end]
+        statuses = [self._status_of(child) for child in failed or self.tasks]
         signals = [status for status in statuses if os.WIFSIGNALED(status)]
         last = [{"number": number, **event} for number, event in enumerate(self._ended_since(), len(self.told))]
         return {"wait_status": self.launch_rc or (signals or [max(statuses)])[0], "tasks": self.told + last}
@@ -268,7 +270,7 @@ class SrunStep(StepManager):
         """Ends the step here, and has the controller end it elsewhere."""
         self._log(reason)
         self.control.tell({"event": "gives up"})
-        self.ending.begin(0)
+        self._end(0)
 
     def _obey(self, command: dict[str, Any]) -> None:
         if command["do"] == "attach":
@@ -298,7 +300,7 @@ class SrunStep(StepManager):
         try:
             socket.create_connection((self.srun["host"], self.srun["resp_port"]), PROBE_S).close()
         except ConnectionRefusedError:
-            self.ending.begin(self.srun["grace_s"])
+            self._end(self.srun["grace_s"])
         except OSError:
             pass
 

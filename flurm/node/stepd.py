@@ -210,6 +210,7 @@ class StepManager:
         match command:
             case {"do": "signal", "signum": int(signum), "target": str(target)} if 0 <= signum < signal.NSIG:
                 if signum in (signal.SIGTERM, signal.SIGKILL):
+                    self._note_the_living()
                     self._announce_the_end()
                 processes.signal_all(self._targets(target), signum)
             case {"do": "signal", "signum": int(signum)}:
@@ -217,7 +218,7 @@ class StepManager:
             case {"do": "terminate", "grace_s": grace_s, "reason": str(reason)}:
                 if not self.ending.has_begun:
                     self._announce_the_end(reason)
-                self.ending.begin(float(grace_s))
+                self._end(float(grace_s))
             case {"do": "suspend"}:
                 self.ending.suspend()
             case {"do": "resume"}:
@@ -226,6 +227,14 @@ class StepManager:
                 self._log(text)
             case _:
                 self._log(f"unknown command {command!r}")
+
+    def _end(self, grace_s: float) -> None:
+        self._note_the_living()
+        self.ending.begin(grace_s)
+
+    def _note_the_living(self) -> None:
+        for child in self.tasks:
+            child.is_told_to_end |= child.lives
 
     def _targets(self, target: str) -> list[int]:
         own = [child.pid for child in self.tasks if child.lives]

@@ -218,3 +218,13 @@ def test_a_step_with_more_open_files_than_select_knows_is_labelled_and_cancelled
     line = f"touch wide0; ({step}) & {begun}; {cancel}; wait; grep -c CANCELLED wide0; rm wide*"
     done = slurm.client(line, user="alice", timeout_s=180)
     assert done.stdout == "137\n1\n" and "tasks 0-511: Killed" in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("option", ["-K", pytest.param("-W1", marks=thorough_only)])
+def test_a_step_has_the_status_of_the_task_for_which_the_others_were_ended(slurm, option):
+    job = srun(slurm, "salloc -Q -N1 -n2 --no-shell; squeue -h -o %i")[0].strip()
+    slurm.client(f"srun --jobid={job} -n2 {option} sh -c 'test $SLURM_PROCID = 1 && exit 5; sleep 20'", user="alice")
+    try:
+        slurm.await_text(f"<(scontrol -d show job {job})", "DerivedExitCode=5:0")
+    finally:
+        slurm.client(f"scancel {job}")
