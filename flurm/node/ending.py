@@ -27,6 +27,9 @@ class Ending:
         self._oom_kills = 0
         self.uncounted: set[int] = set()
         """Processes of ours among the user's, whose memory is mostly this one's."""
+        self.epilog = 0
+        """The process that runs a task's epilogs. They are to clean up after a step that is ended too, so they are
+        spared, for half of UnkillableStepTimeout after the others were killed."""
         self._cgroup = cgroup
         self._memory_mib = allowed_mib(plan, "memory_mib")
         self._unkillable_s = float(plan.get("programs", {}).get("unkillable_s", UNKILLABLE_S))
@@ -47,6 +50,11 @@ class Ending:
         return self.killed_s is not None and time.monotonic() > self.give_up_s
 
     @property
+    def may_spare(self) -> bool:
+        """Whether less than half of that time is over."""
+        return self.killed_s is None or time.monotonic() < self.killed_s + self._unkillable_s / 2
+
+    @property
     def has_begun(self) -> bool:
         """Whether somebody wants the step ended."""
         return self._kill_at_s is not None
@@ -54,6 +62,12 @@ class Ending:
     def everyone(self) -> list[int]:
         """The step's processes."""
         return processes.descendants(os.getpid())
+
+    def all_but_epilogs(self) -> list[int]:
+        """Those that signals to the step are for."""
+        everyone = self.everyone()
+        spared = {self.epilog, *processes.descendants(self.epilog)} if self.epilog else ()
+        return [pid for pid in everyone if pid not in spared]
 
     def oom_kills(self) -> int:
         """How often something was killed for its memory: by the kernel's count, or once by this process."""
@@ -68,7 +82,7 @@ class Ending:
             self._kill_at_s = time.monotonic()
         deadline_s = time.monotonic() + grace_s
         if self._kill_at_s is None:
-            everything = self.everyone()
+            everything = self.all_but_epilogs()
             processes.signal_all(everything, signal.SIGCONT)
             if grace_s > 0:
                 processes.signal_all(everything, signal.SIGTERM)
@@ -103,7 +117,11 @@ class Ending:
         """Does what is due."""
         now_s = time.monotonic()
         if self._kill_at_s is not None and now_s >= self._kill_at_s:
-            self.kill_all()
+            if self.epilog and self.may_spare:
+                self.killed_s = self.killed_s or now_s
+                processes.signal_all(self.all_but_epilogs(), signal.SIGKILL)
+            else:
+                self.kill_all()
             self._kill_at_s = now_s + KILL_AGAIN_S
         if self._stop_at_s is not None and now_s >= self._stop_at_s:
             processes.signal_all(self.everyone(), signal.SIGSTOP)

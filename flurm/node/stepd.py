@@ -62,7 +62,8 @@ class StepManager:
         self.control = Control(self.loop, self._obey)
         self.wakeup, self.waker = socket.socketpair()
         self.tasks = [Child(own) for own in task.tasks_of(plan, directory / spool.SCRIPT)]
-        self.epilog_pid = 0
+        self._just_ended: list[Child] = []
+        """Tasks whose epilogs are still to run."""
         self.mute_until_s = 0.0
         self.cgroup = cgroups.step_group(plan)
         self.ending = Ending(plan, self.cgroup)
@@ -81,12 +82,13 @@ class StepManager:
         """The step's whole life."""
         self._listen()
         self._start()
-        while any(child.lives for child in self.tasks) and not self.ending.is_defied:
-            self._serve()
+        while (self._just_ended or any(child.lives for child in self.tasks)) and not self.ending.is_defied:
+            if self._just_ended:
+                self._run_epilog(self._just_ended.pop(0))
+            else:
+                self._serve()
         for child in self.tasks:
             self._hear(child)
-            if child.has_begun and child.wait_status is not None:
-                self._run_epilog(child)
         self._clean_up()
         self._finish()
 
@@ -198,12 +200,13 @@ class StepManager:
         return True
 
     def _note_end(self, pid: int, wait_status: int, used: Reading) -> None:
-        if pid == self.epilog_pid:
-            self.epilog_pid = 0
+        if pid == self.ending.epilog:
+            self.ending.epilog = 0
         for child in self.tasks:
             if child.pid == pid and child.wait_status is None:
                 child.wait_status = wait_status
                 self.meter.note(pid, used)
+                self._just_ended.append(child)
                 self._has_ended(child)
 
     def _obey(self, command: dict[str, Any]) -> None:
@@ -240,7 +243,7 @@ class StepManager:
         own = [child.pid for child in self.tasks if child.lives]
         if target == "script":
             return own
-        return [pid for pid in self.ending.everyone() if target == "all" or pid not in own]
+        return [pid for pid in self.ending.all_but_epilogs() if target == "all" or pid not in own]
 
     def _announce_the_end(self, reason: str = "") -> None:
         """Say in the job's output that it is cancelled; once, however many signals follow."""
@@ -255,15 +258,16 @@ class StepManager:
 
     def _run_epilog(self, child: Child) -> None:
         """Runs the site's TaskEpilog, as the job's user, before what the task left behind is killed."""
-        if not beside_tasks.epilogs_of(self.plan):
+        self._hear(child)
+        if not (child.has_begun and beside_tasks.epilogs_of(self.plan) and self.ending.may_spare):
             return
         own = child.plan.get("environment", {})
         epilogs = partial(beside_tasks.run_epilogs, self.plan, own, child.stderr)
         try:
-            self.epilog_pid = beside_tasks.as_user(self.plan, self.cgroup, epilogs, child.stderr)
+            self.ending.epilog = beside_tasks.as_user(self.plan, self.cgroup, epilogs, child.stderr)
         except OSError as error:
             self._log(f"TaskEpilog: {error.strerror}")
-        while self.epilog_pid and not self.ending.is_defied:
+        while self.ending.epilog and not self.ending.is_defied:
             self._serve()
 
     def _clean_up(self) -> None:

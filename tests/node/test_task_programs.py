@@ -12,6 +12,7 @@ from flurm.node.stepd import StepManager
 from flurm.node.task_programs import orders_of
 from tests.core.site import configured
 from tests.node.node import USER, Node, batch
+from tests.thorough import thorough_only
 
 
 def program(node: Node, name: str, body: str) -> str:
@@ -112,3 +113,13 @@ def test_what_cannot_be_killed_is_left_to_the_sites_program(tmp_path, monkeypatc
 
 def test_what_is_printed_begins_at_its_first_word():
     assert orders_of("print   a  b\nprint\n", {}).lines == ["a  b"]
+
+
+@thorough_only
+@pytest.mark.parametrize(("takes_s", "ends"), [(1.2, True), (600, False)])
+def test_the_task_epilog_of_a_killed_job_has_some_time(node, takes_s, ends):
+    epilog = program(node, "epilog", f"sleep {takes_s} && : > cleaned")
+    node.launcher.launch(batch(1, "sleep 600", node.work), StepPrograms(task_epilog=epilog, unkillable_s=8))
+    node.wait_for(StepStarted, 1)
+    node.launcher.terminate(1, 0)
+    assert (node.wait_for(StepEnded, 1).unkillable, (node.work / "cleaned").exists()) == (False, ends)

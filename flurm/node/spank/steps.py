@@ -51,7 +51,7 @@ class _Sparing(Ending):
 
     def kill_all(self) -> None:
         self.killed_s = self.killed_s or time.monotonic()
-        if self.host and time.monotonic() < (self.killed_s + self.give_up_s) / 2:
+        if self.host and self.may_spare:
             self.kill(self.everyone())
         else:
             super().kill_all()
@@ -238,8 +238,8 @@ class StepWithPlugins(StepManager):
 
         until_s = time.monotonic() + _LAST_WORDS_S
         with contextlib.suppress(OSError):
-            self.epilog_pid = beside_tasks.as_user(self.plan, self.cgroup, write)
-        while self.epilog_pid and time.monotonic() < until_s:
+            self.ending.epilog = beside_tasks.as_user(self.plan, self.cgroup, write)
+        while self.ending.epilog and time.monotonic() < until_s:
             self._serve(200)
 
     def close(self) -> bool:
