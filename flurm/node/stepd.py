@@ -42,6 +42,7 @@ from flurm.portable.processes import orphans_of
 
 WRITE_AGAIN_MS = 1000
 START_PATIENCE_S = 0.5
+LINGER_S = 0.5
 SWEEP_S = 10.0
 MUTE_S = 60.0
 """So long nothing is said in an error output that took a message no more."""
@@ -89,6 +90,7 @@ class StepManager:
                 self._serve()
         for child in self.tasks:
             self._hear(child)
+        self._linger()
         self._clean_up()
         self._finish()
 
@@ -269,6 +271,12 @@ class StepManager:
             self._log(f"TaskEpilog: {error.strerror}")
         while self.ending.epilog and not self.ending.is_defied:
             self._serve()
+
+    def _linger(self) -> None:
+        """Gives what the tasks have left a moment: a filter, as of `exec > >(tee log)`, holds their last words."""
+        until_s = time.monotonic() + LINGER_S
+        while self._has_children() and time.monotonic() < until_s and {*self.ending.everyone()} - self.ending.uncounted:
+            self._serve(20)
 
     def _clean_up(self) -> None:
         """Kills and reaps whatever is left. What cannot be killed within UnkillableStepTimeout is left to the system

@@ -401,3 +401,8 @@ def test_a_job_that_is_ended_while_suspended_does_not_run_again(node):
     wait_until(lambda: state_of(pid) == "T")
     node.launcher.terminate(1, 600)
     assert exit_code(node.wait_for(StepEnded, 1)) == -signal.SIGKILL
+
+
+def test_a_filter_of_a_scripts_output_passes_its_last_words_on(node):
+    node.run(1, "exec bash -c 'exec > >(sleep 0.05; cat); echo fatal'")
+    assert node.output(1) == "fatal\n"
