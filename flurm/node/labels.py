@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import signal
 
 from flurm.node.identity import let_go
@@ -18,9 +19,11 @@ __all__ = ["label_files"]
 
 AT_ONCE = 1 << 20
 """All that a pipe may hold; a longer line is cut."""
+_NOT_OURS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
+"""Limits that a small task may have, and in which Python has no room."""
 
 
-def label_files(label: str, handles: list[int]) -> int:
+def label_files(label: str, handles: list[int], *, whole_lines: bool) -> int:
     """Has labelled what this process writes to these open files from now on; the number of the process that does it."""
     files = {}
     for handle in handles:
@@ -36,7 +39,10 @@ def label_files(label: str, handles: list[int]) -> int:
             if os.fork() == 0:
                 os.write(tell, b"%d" % os.getpid())
                 let_go(task, *files, *files.values())
-                _copy(label.encode(), files, task)
+                for kind in _NOT_OURS:
+                    with contextlib.suppress(OSError, ValueError):
+                        resource.setrlimit(kind, (most := resource.getrlimit(kind)[1], most))
+                _copy(label.encode(), files, task, AT_ONCE if whole_lines else 0)
         finally:
             os._exit(0)
     for handle in (task, tell, *files, *files.values()):
@@ -46,7 +52,7 @@ def label_files(label: str, handles: list[int]) -> int:
         return int(answer.read())
 
 
-def _copy(label: bytes, files: dict[int, int], task: int) -> None:
+def _copy(label: bytes, files: dict[int, int], task: int, most_held: int) -> None:
     """From each pipe to its file, until the task has ended."""
     begun = dict.fromkeys(files, b"")
     while begun:
@@ -55,7 +61,7 @@ def _copy(label: bytes, files: dict[int, int], task: int) -> None:
             data = os.read(pipe, AT_ONCE) if with_input([pipe], 0) else b""
             is_over = not data or task in ready
             *lines, rest = (begun.pop(pipe) + data).split(b"\n")
-            if rest and (is_over or len(rest) > AT_ONCE):
+            if rest and (is_over or len(rest) > most_held):
                 lines, rest = [*lines, rest], b""
             with contextlib.suppress(OSError):  # a full disk costs the output, not the task
                 os.write(files[pipe], b"".join(label + line + b"\n" for line in lines))

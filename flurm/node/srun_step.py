@@ -319,6 +319,10 @@ class SrunStep(StepManager):
         else:
             super()._log(text)
 
+    def _write(self, data: bytes) -> None:
+        label = self.tasks[0].plan.get("label", "").encode()
+        super()._write(b"".join(label + line for line in data.splitlines(keepends=True)))
+
     def _make_room(self) -> None:
         """Lets this process have three pipes open for each task; the tasks have the usual limit."""
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

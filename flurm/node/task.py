@@ -152,8 +152,12 @@ class _Task:
         environment: dict[str, str] = plan["environment"] | own.get("environment", {})
         open_files(plan, own, streams, speaker)
         if own.get("labelled"):
-            _tell(self.manager, {"labeller": label_files(own["label"], own["labelled"])})
-        _tell(self.manager, {"opened": True}, 2)
+            stderr = os.dup(2)  # the file itself: epilogs and the manager write there when the labeller has ended
+            labeller = label_files(own["label"], own["labelled"], whole_lines=not plan["srun"]["is_unbuffered"])
+            _tell(self.manager, {"labeller": labeller})
+        else:
+            stderr = 2
+        _tell(self.manager, {"opened": True}, stderr)
         if not is_script:
             _await_go(self.manager)
         return environment

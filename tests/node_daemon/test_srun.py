@@ -236,3 +236,16 @@ def test_an_epilog_follows_its_own_task_and_outlasts_the_end_of_the_others(slurm
     second = 'until [ -e after0 ]; do sleep .05; done; trap ": > ended; exit" TERM; scancel -s TERM $SLURM_JOB_ID.0'
     step = f"srun -N1 -n2 --task-epilog=/mnt/tidy sh -c '[ $SLURM_PROCID = 0 ] && exit; {second}; sleep 20 & wait'"
     assert srun(slurm, f"cd $(mktemp -d -p .); {step}")[1].count("clean\n") == 2
+
+
+@pytest.mark.parametrize(
+    ("command", "written"),
+    [
+        ("srun -u {} timeout 9 sh -c 'printf 1%%; until [ -s o0 ]; do sleep .05; done'", "0: 1%\n"),
+        ("SLURM_RLIMIT_DATA=4000000 srun --propagate=CORE {} echo small", "0: small\n"),
+        ("srun --task-epilog=/mnt/late {} true", "late\n"),
+    ],
+)
+def test_labels_keep_nothing_out_of_a_file(slurm, command, written):
+    slurm.sandbox.write("/mnt/late", "#!/bin/sh\nsleep .2; echo late >&2\n", mode=0o755)
+    assert srun(slurm, f"{command.format('-l -o o%t')} && cat o0") == (written, "", 0)
