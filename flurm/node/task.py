@@ -251,13 +251,17 @@ def _command(plan: dict[str, Any], own: dict[str, Any]) -> list[str]:
 
 
 def find_program(name: str, environment: dict[str, str]) -> str:
-    """Where a program lies that is named without a folder; its name where it is nowhere on the PATH."""
+    """Where a program lies that is named without a folder; its name where it is nowhere on the PATH. A file that
+    may not be executed is the last choice, for the error to name it."""
+    denied = ""
     if "/" not in name and environment.get("PATH"):
         for folder in environment["PATH"].split(":"):
             path = f"{folder or '.'}/{name}"
-            if os.path.isfile(path) and os.access(path, os.X_OK):  # noqa: PTH113 (a task starts without pathlib)
-                return path
-    return name
+            if os.path.isfile(path):  # noqa: PTH113 (a task starts without pathlib)
+                if os.access(path, os.X_OK):
+                    return path
+                denied = denied or path
+    return denied if denied and not os.access(name, os.X_OK) else name
 
 
 def speaker_of(plan: dict[str, Any]) -> str:
@@ -312,7 +316,7 @@ def _describe(stage: str, program: str, error: OSError) -> str:
     if error.errno == errno.ENOENT:
         with contextlib.suppress(OSError), open(program, "rb") as stream:
             first = stream.readline(4096).decode(errors="replace")
-            words = first[2:].split() if first.startswith("#!") else []
+            words = first[2:].replace("\r", "^M").split() if first.startswith("#!") else []
             if words:
                 return f"execve(): bad interpreter({words[0]}): {error.strerror}"
     return f"execve(): {program}: {error.strerror}"

@@ -249,3 +249,11 @@ def test_an_epilog_follows_its_own_task_and_outlasts_the_end_of_the_others(slurm
 def test_labels_keep_nothing_out_of_a_file(slurm, command, written):
     slurm.sandbox.write("/mnt/late", "#!/bin/sh\nsleep .2; echo late >&2\n", mode=0o755)
     assert srun(slurm, f"{command.format('-l -o o%t')} && cat o0") == (written, "", 0)
+
+
+@pytest.mark.parametrize(
+    ("mode", "said"), [(0o644, "/mnt/bin/dos: Permission denied"), (0o755, "bad interpreter(/bin/sh^M)")]
+)
+def test_a_program_that_is_there_is_not_said_to_be_missing(slurm, mode, said):
+    slurm.sandbox.write("/mnt/bin/dos", "#!/bin/sh\r\n", mode=mode)
+    assert said in srun(slurm, "PATH=$PATH:/mnt/bin srun dos")[1]
