@@ -22,7 +22,7 @@ from flurm.portable import files, kernel
 __all__ = [
     "UNUSUAL",
     "become_user", "enter_job", "fork", "ignore_signals", "let_go", "limit_address_space", "limits_of",
-    "reset_signals", "set_oom_score", "take_groups",
+    "reset_signals", "set_oom_score", "take_groups", "unmet_limits",
 ]  # fmt: skip
 
 _IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
@@ -86,6 +86,18 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
     for kind, soft, hard in limits_of(plan):
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(kind, (soft, hard))
+
+
+def unmet_limits(plan: dict[str, Any]) -> list[str]:
+    """What is to be said of limits that --propagate names, and that this process has not got. RSS tells the job's
+    memory."""
+    texts = []
+    for name in plan.get("named_limits", ()):
+        if name != "RSS" and (kind := getattr(resource, f"RLIMIT_{name}", None)) is not None:
+            soft, _ = resource.getrlimit(kind)
+            if soft != resource.RLIM_INFINITY and soft < plan["limits"][name]:
+                texts.append(f"--propagate: RLIMIT_{name} is {soft}, less than submitted: this node allows no more")
+    return texts
 
 
 def limit_address_space(plan: dict[str, Any]) -> None:

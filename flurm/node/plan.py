@@ -113,6 +113,7 @@ def common_plan(
         "gids": list(spec.gids),
         "denied": list(spec.sight.denied),
         "limits": submitted.limits,
+        "named_limits": sorted(submitted.named_limits),
         "umask": DEFAULT_UMASK if submitted.umask is None else submitted.umask,
         "append": spec.open_mode is OpenMode.APPEND or (programs.appends and spec.open_mode is OpenMode.DEFAULT),
         "cpu_ids": list(spec.cpu_ids),

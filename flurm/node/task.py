@@ -30,7 +30,7 @@ from flurm.node import containers, scratch, task_programs
 from flurm.node.bcast import file_in
 from flurm.node.cgroups import StepGroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
-from flurm.node.identity import become_user, enter_job, fork, let_go, limit_address_space
+from flurm.node.identity import become_user, enter_job, fork, let_go, limit_address_space, unmet_limits
 from flurm.node.labels import label_files
 from flurm.node.login import LOGIN_PATIENCE_S, NoLoginError, login_environment
 from flurm.node.mem_bind import bind_memory
@@ -169,6 +169,8 @@ class _Task:
             self.plugins.privileged(environment)
         if notice := self.own.get("notice"):
             os.write(2, f"{notice.format(pid=os.getpid())}\n".encode())
+        for text in unmet_limits(self.plan):
+            complain(2, text, speaker_of(self.plan))
         environment |= _grant_wishes(self.plan, self.own)
         self.stage = "login"
         return _login(self.plan, self.manager) | environment if self.plan["login"] else environment

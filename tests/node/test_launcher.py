@@ -406,3 +406,9 @@ def test_a_job_that_is_ended_while_suspended_does_not_run_again(node):
 def test_a_filter_of_a_scripts_output_passes_its_last_words_on(node):
     node.run(1, "exec bash -c 'exec > >(sleep 0.05; cat); echo fatal'")
     assert node.output(1) == "fatal\n"
+
+
+@pytest.mark.parametrize(("limit", "is_said"), [("U9999999999", True), ("9999999999", False), ("U100", False)])
+def test_a_limit_that_was_asked_for_and_cannot_be_had_is_told_of(node, limit, is_said):
+    node.run(1, "true", environment=(f"SLURM_RLIMIT_NOFILE={limit}",))
+    assert ("RLIMIT_NOFILE" in node.output(1)) == is_said
