@@ -133,7 +133,10 @@ class PmiServer:
             case "finalize":
                 client.answer("finalize_ack" if client.version == 1 else "finalize-response", rc="0")
             case "abort":
-                self._give_up(f"task {client.rank} has aborted the step: {request.get('msg', '')[:1000]}")
+                why = request.get("msg") or f"status {request.get('exitcode', 'unknown')}"
+                self._give_up(f"task {client.rank} has aborted the step: {why[:1000]}")
+            case name if client.version == 1:
+                client.answer(f"{name.removesuffix('_name')}_result", rc="1", info="not_supported", msg="not_supported")
             case name:
                 client.answer(f"{name}-response", rc="1", errmsg="not supported")
 

@@ -73,3 +73,11 @@ def test_a_step_that_is_cancelled_as_its_pmix_server_starts_does_not_blame_that(
     cancel = "printf '#!/bin/sh\\nscancel $SLURM_JOB_ID.0' > cancel; chmod +x cancel"
     done = site.tries(f"{cancel}; srun --mpi=pmix --prolog=$PWD/cancel -N2 sleep 20")
     assert done.stderr and "mpi/pmix" not in done.stderr, done
+
+
+@thorough_only
+@pytest.mark.parametrize(("wish", "said"), [("publish", "Publish_name"), ("abort", "aborted the step: status 7")])
+def test_mpich_is_understood_and_understands_a_refusal(site, wish, said):
+    build(site, "mpich")
+    done = site.tries(f"srun --mpi=pmi2 -n2 ./sum {wish}")
+    assert done.exit and said in done.stderr, done
