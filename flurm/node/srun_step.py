@@ -23,7 +23,7 @@ import socket
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import task
 from flurm.node.child import Child
@@ -33,6 +33,9 @@ from flurm.node.stepd import OUT_OF_MEMORY, StepManager
 from flurm.node.streams import Streams
 from flurm.node.terminal import Window, open_terminal, resize
 from protocol.io_packets import PacketType
+
+if TYPE_CHECKING:
+    from flurm.node.pmix.server import PmixServer
 
 __all__ = ["SrunStep"]
 
@@ -55,6 +58,7 @@ class SrunStep(StepManager):
         self.srun = plan["srun"]
         self.streams = Streams(self.loop, self._srun_is_lost, plan["uid"], whole_lines=not self.srun["is_unbuffered"])
         self.pmi = PmiServer(self.loop, self.srun["pmi"], self._give_up) if self.srun["pmi"] else None
+        self.pmix: PmixServer | None = None
         self.launch_rc = 0
         self.is_launched = False
         self.is_to_be_suspended = False
@@ -108,7 +112,7 @@ class SrunStep(StepManager):
             if self.ending.killed_s is None:  # else the server was killed with the step
                 self._give_up(reason)
 
-        server = PmixServer(self.loop, self.plan, self.cgroup, give_up)
+        server = self.pmix = PmixServer(self.loop, self.plan, self.cgroup, give_up)
         self.ending.uncounted.add(server.pid)
         while not (server.is_ready or self._is_off()):
             self._serve()
@@ -209,8 +213,11 @@ class SrunStep(StepManager):
             return
         if child.wait_status and self.srun.get("kills_on_bad_exit") and not self.ending.has_begun:
             self._give_up(f"task {child.plan['id']} has failed, and the step with it")
-        self.untold.append(child)
         others = any(other.lives for other in self.tasks)
+        is_missed = self.pmix and self.pmix.misses(child.plan["id"]) and not child.is_told_to_end
+        if is_missed and (others or len(self.srun["pmix"]["nodes"]) > 1) and not self.ending.has_begun:
+            self._give_up(f"mpi/pmix: task {child.plan['id']} has ended without MPI_Finalize, and the step with it")
+        self.untold.append(child)
         self.tell_at_s = self.tell_at_s or time.monotonic() + TOGETHER_S if others else None
 
     def _tell_ended(self) -> None:

@@ -81,3 +81,17 @@ def test_mpich_is_understood_and_understands_a_refusal(site, wish, said):
     build(site, "mpich")
     done = site.tries(f"srun --mpi=pmi2 -n2 ./sum {wish}")
     assert done.exit and said in done.stderr, done
+
+
+@thorough_only
+@pytest.mark.parametrize(("nodes", "status"), [(1, 3), (2, 3), (2, 0)])
+def test_nobody_waits_for_a_task_that_has_ended_without_finalizing(site, srun, nodes, status):
+    build(site, "openmpi")
+    done = site.tries(f"{srun} --mpi=pmix -N{nodes} -n2 ./sum exit {status}", timeout_s=20)
+    assert done.exit == 137 and "task 1 has ended without MPI_Finalize" in done.stderr, done
+
+
+@thorough_only
+def test_a_task_that_has_finalized_leaves_the_others_their_time(site):
+    build(site, "openmpi")
+    assert site.does("srun --mpi=pmix -N2 sh -c './sum; sleep $SLURM_PROCID; echo late'").count("late") == 2

@@ -7,6 +7,7 @@ import itertools
 import os
 from collections.abc import Callable
 from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_size_t, c_uint16, c_uint32, c_void_p
+from functools import partial
 from typing import Any
 
 __all__ = ["Fence", "Library", "PmixError", "Rank", "Short"]
@@ -14,7 +15,7 @@ __all__ = ["Fence", "Library", "PmixError", "Rank", "Short"]
 NAME = "libpmix.so.2"
 _DONE_AT_ONCE = -157
 _STRING, _UINT16, _UINT32, _ARRAY, _RANK, _REGEX = 3, 13, 14, 39, 40, 49
-_ABORT, _FENCE, _UPCALLS = 2, 3, 64
+_CONNECTED, _FINALIZED, _ABORT, _FENCE, _UPCALLS = 0, 1, 2, 3, 64
 """Places in the table of what the library calls, and more than any release has of them."""
 
 Facts = list[tuple[str, Any]]
@@ -46,16 +47,25 @@ class _Array(ctypes.Structure):
 _Release = CFUNCTYPE(None, c_void_p)
 _Gathered = CFUNCTYPE(None, c_int, c_char_p, c_size_t, c_void_p, _Release, c_void_p)
 _OnFence = CFUNCTYPE(c_int, POINTER(_Process), c_size_t, c_void_p, c_size_t, c_void_p, c_size_t, _Gathered, c_void_p)
+_OnClient = CFUNCTYPE(c_int, POINTER(_Process), c_void_p, c_void_p, c_void_p)
 _OnAbort = CFUNCTYPE(c_int, POINTER(_Process), c_void_p, c_int, c_char_p, c_void_p, c_size_t, c_void_p, c_void_p)
 
 
 class Library:
-    """A running server for one namespace. `fence` and `abort` (rank, status, text) are called in the library's thread.
+    """A running server for one namespace. `fence`, `abort` (rank, status, text) and `takes_part` (rank, whether it
+    has begun or finalized) are called in the library's thread.
 
     Everything raises PmixError.
     """
 
-    def __init__(self, namespace: str, facts: Facts, fence: Fence, abort: Callable[[int, int, str], None]) -> None:
+    def __init__(
+        self,
+        namespace: str,
+        facts: Facts,
+        fence: Fence,
+        abort: Callable[[int, int, str], None],
+        takes_part: Callable[[int, bool], None],
+    ) -> None:
         try:
             self._c = ctypes.CDLL(NAME, ctypes.RTLD_GLOBAL)
             self._c.PMIx_Info_list_start.restype = c_void_p
@@ -66,7 +76,13 @@ class Library:
         """What the library reads later, until it says that it has."""
         self._numbers = itertools.count(1)
         self._release = _Release(self._lent.__delitem__)
-        self._upcalls = {_ABORT: _OnAbort(self._on_abort), _FENCE: _OnFence(self._on_fence)}
+        self._takes_part = takes_part
+        self._upcalls = {
+            _CONNECTED: _OnClient(partial(self._on_client, True)),
+            _FINALIZED: _OnClient(partial(self._on_client, False)),
+            _ABORT: _OnAbort(self._on_abort),
+            _FENCE: _OnFence(self._on_fence),
+        }
         table = (c_void_p * _UPCALLS)()
         for place, function in self._upcalls.items():
             table[place] = ctypes.cast(function, c_void_p)
@@ -89,6 +105,10 @@ class Library:
         self._call("server_setup_fork", byref(process), byref(variables))
         given = itertools.takewhile(bool, (variables[place] for place in itertools.count()))
         return dict(os.fsdecode(each).split("=", 1) for each in given)
+
+    def _on_client(self, takes_part: bool, process: Any, *rest: object) -> int:
+        self._takes_part(process[0].rank, takes_part)
+        return _DONE_AT_ONCE
 
     def _on_abort(self, process: Any, _: int, status: int, text: bytes | None, *rest: object) -> int:
         self._abort(process[0].rank, status, (text or b"").decode(errors="replace"))

@@ -3,6 +3,7 @@
 The server tells the manager, one JSON object a message, and is killed with the rest of the step:
 
     {"variables": {...}}       for each task here, in their order: it may be started with these
+    {"task": 3, "takes_part": true}    it has connected; false: it has finalized
     {"fault": "..."}           the step cannot begin, or is to end on all nodes
 """
 
@@ -22,7 +23,7 @@ from typing import Any
 
 from flurm.node import beside_tasks, scratch, task
 from flurm.node.cgroups import StepGroup
-from flurm.node.loop import Loop
+from flurm.node.loop import Loop, with_input
 from flurm.node.pmix.fences import Hub, Line
 from flurm.node.pmix.library import Facts, Library, PmixError, Rank, Short
 
@@ -36,6 +37,8 @@ class PmixServer:
         self, loop: Loop, plan: dict[str, Any], cgroup: StepGroup | None, give_up: Callable[[str], None]
     ) -> None:
         self.variables: list[dict[str, str]] = []
+        self._taking_part: set[int] = set()
+        self._is_heard = True
         self._loop, self._give_up, self._tasks = loop, give_up, len(plan["tasks"])
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
@@ -47,7 +50,16 @@ class PmixServer:
         """Whether all tasks may connect."""
         return len(self.variables) == self._tasks
 
-    def _hear(self, events: int) -> None:
+    def misses(self, task_id: int) -> bool:
+        """Whether a task that has ended has not finalized, so that the others would wait for it."""
+        self._hear()
+        return self._is_heard and task_id in self._taking_part
+
+    def _hear(self, events: int = 0) -> None:
+        while self._is_heard and with_input([self._channel.fileno()], 0):
+            self._hear_one()
+
+    def _hear_one(self) -> None:
         told = None
         with contextlib.suppress(OSError, ValueError):
             told = json.loads(self._channel.recv(task.MESSAGE_BYTES))
@@ -55,10 +67,14 @@ class PmixServer:
             case {"variables": dict(variables)} if not self.is_ready:
                 self.variables.append(variables)
                 return
+            case {"task": int(task_id), "takes_part": bool(takes_part)}:
+                (self._taking_part.add if takes_part else self._taking_part.discard)(task_id)
+                return
             case {"fault": str(text)}:
                 self._give_up(f"mpi/pmix: {text}")
             case _ if not self.is_ready:
                 self._give_up("mpi/pmix: its server has ended")
+        self._is_heard = False
         self._loop.leave(self._channel.fileno())
 
 
@@ -72,8 +88,11 @@ def _serve(plan: dict[str, Any], manager: socket.socket) -> None:
     def fail(text: str) -> None:
         manager.send(json.dumps({"fault": text[:1000]}).encode())
 
+    def takes_part(rank: int, does: bool) -> None:
+        manager.send(json.dumps({"task": rank, "takes_part": does}).encode())
+
     try:
-        library = _started(plan, fail)
+        library = _started(plan, fail, takes_part)
         for each in plan["tasks"]:
             manager.send(json.dumps({"variables": library.admit(each["id"])}).encode())
     except (PmixError, OSError) as error:
@@ -81,7 +100,7 @@ def _serve(plan: dict[str, Any], manager: socket.socket) -> None:
     manager.recv(1)
 
 
-def _started(plan: dict[str, Any], fail: Callable[[str], None]) -> Library:
+def _started(plan: dict[str, Any], fail: Callable[[str], None], takes_part: Callable[[int, bool], None]) -> Library:
     own, folder = plan["srun"]["pmix"], plan["scratch"]
     secret = bytes.fromhex(own["secret"])
     node_of = {rank: node for node, ranks in enumerate(own["ranks"]) for rank in ranks}
@@ -103,7 +122,7 @@ def _started(plan: dict[str, Any], fail: Callable[[str], None]) -> Library:
         fail(f"task {rank} has aborted the step with status {status}: {text}")
 
     place: Facts = [("pmix.srvr.tmpdir", folder), ("pmix.sys.tmpdir", folder), ("pmix.hname", plan["node"])]
-    library = Library(f"slurm.pmix.{plan['job_id']}.{plan['step']}", place, fence, abort)
+    library = Library(f"slurm.pmix.{plan['job_id']}.{plan['step']}", place, fence, abort, takes_part)
     library.describe(len(plan["tasks"]), _facts(plan, library))
     return library
 
