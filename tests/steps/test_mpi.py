@@ -54,7 +54,7 @@ def test_pmix_wherever_the_tasks_lie(site, options, sums):
 def test_a_task_that_aborts_ends_all_of_them(site):
     build(site, "openmpi")
     done = site.tries("srun --mpi=pmix -N2 -n4 ./sum abort")
-    assert done.exit == 137 and "task 3 has aborted the step with status 7" in done.stderr, done
+    assert done.exit == 7 and "task 3 has aborted the step with status 7" in done.stderr, done
 
 
 def test_the_pmix_server_is_the_users_and_leaves_nothing_behind(site):

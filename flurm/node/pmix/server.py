@@ -29,6 +29,8 @@ from flurm.node.pmix.library import Facts, Library, PmixError, Rank, Short
 
 __all__ = ["PmixServer"]
 
+SRUN_PATIENCE_S = 2.0
+
 
 class PmixServer:
     """Starts it. Tasks may begin when `variables` has those of each; `give_up` ends the step."""
@@ -119,12 +121,22 @@ def _started(plan: dict[str, Any], fail: Callable[[str], None], takes_part: Call
             line.enter(ranks, nodes, data, over)
 
     def abort(rank: int, status: int, text: str) -> None:
+        _tell_srun(plan, status)
         fail(f"task {rank} has aborted the step with status {status}: {text}")
 
     place: Facts = [("pmix.srvr.tmpdir", folder), ("pmix.sys.tmpdir", folder), ("pmix.hname", plan["node"])]
     library = Library(f"slurm.pmix.{plan['job_id']}.{plan['step']}", place, fence, abort, takes_part)
     library.describe(len(plan["tasks"]), _facts(plan, library))
     return library
+
+
+def _tell_srun(plan: dict[str, Any], status: int) -> None:
+    """Slurm's srun listens for the status of an abort, says it back, and ends with it."""
+    with contextlib.suppress(OSError, KeyError, ValueError, OverflowError):
+        address = plan["srun"]["host"], int(plan["environment"]["SLURM_PMIXP_ABORT_AGENT_PORT"])
+        with socket.create_connection(address, SRUN_PATIENCE_S) as srun:
+            srun.sendall(status.to_bytes(4, signed=True))
+            srun.recv(4)
 
 
 def _facts(plan: dict[str, Any], library: Library) -> Facts:
