@@ -79,11 +79,12 @@ class Ending:
         """SIGCONT and SIGTERM now, SIGKILL after the grace; who wants it sooner gets it sooner. What is suspended has
         no grace, as on slurmd: its CPUs may be another job's."""
         if self._is_suspended and not self.has_begun:
-            self._kill_at_s = time.monotonic()
+            grace_s = 0
+            processes.signal_all(self.all_but_epilogs(), signal.SIGKILL)
         deadline_s = time.monotonic() + grace_s
         if self._kill_at_s is None:
             everything = self.all_but_epilogs()
-            processes.signal_all(everything, signal.SIGCONT)
+            processes.signal_all(self.everyone(), signal.SIGCONT)
             if grace_s > 0:
                 processes.signal_all(everything, signal.SIGTERM)
             self._stop_at_s = None

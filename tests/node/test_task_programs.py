@@ -11,7 +11,7 @@ from flurm.node.spec import SignalTarget, StepEnded, StepStarted
 from flurm.node.stepd import StepManager
 from flurm.node.task_programs import orders_of
 from tests.core.site import configured
-from tests.node.node import USER, Node, batch
+from tests.node.node import USER, Node, batch, wait_until
 from tests.thorough import thorough_only
 
 
@@ -123,3 +123,14 @@ def test_the_task_epilog_of_a_killed_job_has_some_time(node, takes_s, ends):
     node.wait_for(StepStarted, 1)
     node.launcher.terminate(1, 0)
     assert (node.wait_for(StepEnded, 1).unkillable, (node.work / "cleaned").exists()) == (False, ends)
+
+
+@thorough_only
+def test_a_task_epilog_goes_on_when_its_suspended_job_is_ended(node):
+    epilog = program(node, "epilog", ": > begun; sleep 2.5; : > cleaned")
+    node.launcher.launch(batch(1, "true", node.work), StepPrograms(task_epilog=epilog))
+    wait_until((node.work / "begun").exists)
+    node.launcher.suspend(1)
+    node.launcher.terminate(1)
+    node.wait_for(StepEnded, 1)
+    assert (node.work / "cleaned").exists()
