@@ -233,9 +233,10 @@ def test_a_step_has_the_status_of_the_task_for_which_the_others_were_ended(slurm
 def test_an_epilog_follows_its_own_task_and_outlasts_the_end_of_the_others(slurm):
     epilog = "#!/bin/sh\n: > after$SLURM_PROCID; until [ -e ended ]; do sleep .05; done; echo clean >&2\n"
     slurm.sandbox.write("/mnt/tidy", epilog, mode=0o755)
-    second = 'until [ -e after0 ]; do sleep .05; done; trap ": > ended; exit" TERM; scancel -s TERM $SLURM_JOB_ID.0'
+    second = 'until [ -e after0 ]; do sleep .05; done; trap ": > ended; exit" TERM; echo $SLURM_JOB_ID.0 > step'
+    cancel = "until [ -s step ]; do sleep .05; done; scancel -s TERM $(cat step); wait"
     step = f"srun -N1 -n2 --task-epilog=/mnt/tidy sh -c '[ $SLURM_PROCID = 0 ] && exit; {second}; sleep 20 & wait'"
-    assert srun(slurm, f"cd $(mktemp -d -p .); {step}")[1].count("clean\n") == 2
+    assert srun(slurm, f"cd $(mktemp -d -p .); {step} & {cancel}")[1].count("clean\n") == 2
 
 
 @pytest.mark.parametrize(
