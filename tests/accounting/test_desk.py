@@ -214,7 +214,7 @@ def test_no_account_moves_below_itself(ledger):
     ledger.add("physics")
     ledger.add("optics", parent="physics")
     move = w.DbdModifyAssocs(w.DbAssocCond(["physics"]), w.DbAssocMembers(parent_acct="optics"))
-    assert code(ledger.client(), Dbd.DBD_MODIFY_ASSOCS, move) == Errno.ESLURM_INVALID_PARENT_ACCOUNT
+    assert code(ledger.client(), Dbd.DBD_MODIFY_ASSOCS, move) == Errno.ESLURM_INVALID_ACCOUNT
 
 
 def test_a_user_whom_the_host_learns_of_later_gets_his_number(ledger, monkeypatch):

@@ -71,6 +71,19 @@ def test_slurmdbd_has_the_code_of_a_step_that_ends_after_the_script(release):
 
 
 @thorough_only
+@pytest.mark.parametrize("release", ALL_RELEASES)
+def test_sacctmgr_fails_where_a_move_is_refused(release):
+    if reason := why_not(release):
+        pytest.skip(reason)
+    with Office(Cast("embedded"), release) as office:
+        for each in ("account physics", "account optics parent=physics", "cluster far", "account arts cluster=far"):
+            office.does(f"sacctmgr -i add {each}")
+        for parent in ("physics", "optics", "arts", "nowhere"):
+            done = office.tries(f"sacctmgr -i modify account physics set parent={parent}")
+            assert (done.exit, parent in done.stderr) == (1, True), done
+
+
+@thorough_only
 @pytest.mark.goldens
 class TestRealSlurm:
     @pytest.mark.parametrize("release", ALL_RELEASES)

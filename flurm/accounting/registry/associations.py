@@ -160,7 +160,10 @@ def _check_move(row: Association, parent: str, draft: Draft) -> None:
     above = [each.account for each in draft.registry.lineage(draft.registry.association(row.cluster, parent))]
     if not above or row.account in above:
         why = f"it is '{row.account}', or lies below it" if above else f"it is not on cluster '{row.cluster}'"
-        raise TurnedDown(Errno.ESLURM_INVALID_PARENT_ACCOUNT, f"'{parent}' cannot be the parent: {why}")
+        # Told of an invalid parent, a sacctmgr newer than 22.05 may look the account up, and exits with 0 if it exists.
+        exits_with_0 = draft.version > Version.V22_05 and draft.registry.has(Account(parent))
+        number = Errno.ESLURM_INVALID_ACCOUNT if exits_with_0 else Errno.ESLURM_INVALID_PARENT_ACCOUNT
+        raise TurnedDown(number, f"'{parent}' cannot be the parent: {why}")
     if not draft.looks_after(parent, row.cluster):
         raise denied()
 
