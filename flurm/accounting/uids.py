@@ -13,6 +13,7 @@ from concurrent.futures import Future, wait
 from itertools import chain
 
 from flurm.bridge import users
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import Registry, User
 from flurm.threads import begun
 
@@ -78,7 +79,7 @@ class Uids:
             if (owner := users.user_name(user.uid)) is None:
                 missed_s = time.monotonic() - self._missed_since_s.setdefault(user.name, time.monotonic())
                 return None if _has_rights(user) and missed_s >= MISSED_S else user.uid
-            if user.name in (owner, owner.lower()):
+            if user.name in (owner, lowered(owner)):
                 self._missed_since_s.pop(user.name, None)
                 return user.uid
         self._missed_since_s.pop(user.name, None)
@@ -99,7 +100,7 @@ def _is_to_take_back(user: User, registry: Registry) -> bool:
     if user.uid is None or not _is_displaced(user, registry):
         return False
     holder, login = registry.user_with(user.uid), users.user_name(user.uid) or ""
-    spellings = login, login.lower()
+    spellings = login, lowered(login)
     return holder is None or (user.name in spellings and holder.name not in spellings)
 
 

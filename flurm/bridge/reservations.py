@@ -12,6 +12,7 @@ from flurm.bridge.shown.resources import node_bits, node_list
 from flurm.core.commands import Reserve, Unreserve
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import describe
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.reservations import PURGE_AFTER_S, Reservation, Wish, lets_in
@@ -78,7 +79,7 @@ def _wish(record: wire.ReservationUpdate, context: Context) -> Wish:
     sign = 1 if bits & ReservationFlag.DUR_PLUS else -1 if bits & ReservationFlag.DUR_MINUS else 0
     texts = {field: text for field, name in LISTS.items() if (text := getattr(record, name)) is not None}
     lists = {field: tuple(filter(None, text.split(","))) for field, text in texts.items()}
-    lists |= {field: tuple(map(str.lower, lists[field])) for field in ("accounts", "qos") if field in lists}
+    lists |= {field: tuple(map(lowered, lists[field])) for field in ("accounts", "qos") if field in lists}
     named = (word.lstrip("+-") for word in lists.get("users", ()))
     return Wish(
         start_s=_given(record.start_time),

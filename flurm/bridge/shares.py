@@ -21,6 +21,7 @@ from flurm.core.policy.limits import Group
 from flurm.core.policy.tally import Tally, submitted
 from flurm.core.policy.tres import WALL
 from flurm.core.policy.usage import raw_usage, up_to_date
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import NODE, STANDARD_TRES, Association, Registry
 from flurm.sched.shares import ShareTree, shares_of
 from protocol import messages as wire
@@ -100,7 +101,7 @@ class _View:
         if accounts := set(words(request.acct_list)):
             rows = [row for row in rows if row.account in accounts]
         if users := set(words(request.user_list)):
-            rows = [row for row in rows if not row.user or row.user.lower() in users]
+            rows = [row for row in rows if not row.user or lowered(row.user) in users]
         if hides:
             coordinates = self.registry.coordinates
             rows = [row for row in rows if he and (row.user == he.name or coordinates(he, row.cluster, row.account))]

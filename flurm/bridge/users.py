@@ -25,6 +25,7 @@ from typing import Any, TypeVar
 
 from flurm.bridge.readable import as_given, readable
 from flurm.config.addresses import is_loopback
+from flurm.core.records.case import lowered
 from flurm.threads import APPLICATION, begun, helper, waiting
 from protocol.auth.identity import TokenIdentity
 from protocol.messages.common import UserIdentity
@@ -251,7 +252,7 @@ def forget() -> None:
 
 def forget_if_passed_on(name: str, uid: int) -> None:
     """Have both looked up anew where the uid has another name just now. Always waits for the name service."""
-    if (entry := _look_up_uid(uid)) and readable(entry.pw_name).lower() != name.lower():
+    if (entry := _look_up_uid(uid)) and lowered(readable(entry.pw_name)) != lowered(name):
         with _lock:
             for key in (("name", name), ("user", uid), ("gids", uid), *(("name", e) for e in _spellings.get(name, ()))):
                 _kept.pop(key, None)
@@ -283,9 +284,9 @@ def _meet_own_logins() -> None:
 
 
 def _meet(login: str) -> None:
-    if (name := readable(login)) != name.lower():
+    if (name := readable(login)) != lowered(name):
         with _lock:
-            _spellings[name.lower()] = _spellings.get(name.lower(), frozenset()) | {name}
+            _spellings[lowered(name)] = _spellings.get(lowered(name), frozenset()) | {name}
 
 
 def _named(name: str) -> pwd.struct_passwd | None:

@@ -10,6 +10,7 @@ import click
 from actors.sched_plugin import installed, policies_of
 from flurm.cli.common import read_config
 from flurm.config import ConfigError, load
+from flurm.core.records.case import lowered
 from flurm.simulation.workload import traces
 from flurm.simulation.workload.trial import trial
 
@@ -28,7 +29,7 @@ def replay(path: Path, config_path: Path | None, shares_text: str) -> None:
     except KeyError as error:
         raise click.ClickException(f"no package here has a scheduler plugin {error}") from error
     shares, known = {}, {name for each in trace for name in (each.user, each.account)}
-    for word in filter(None, shares_text.lower().split(",")):
+    for word in filter(None, lowered(shares_text).split(",")):
         if (found := re.fullmatch(r"(.+)=([0-9]{1,9})", word)) is None or found[1] not in known:
             raise click.UsageError(f"--shares {word}: expected NAME=NUMBER, of a user or an account of the workload")
         shares[found[1]] = int(found[2])

@@ -26,6 +26,7 @@ from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.arrays import running_tasks
 from flurm.core.jobs.targets import describe
 from flurm.core.policy import tres
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState, Reason
 from flurm.core.records.jobs import Job, Script
@@ -149,7 +150,7 @@ def _pause_goes_on(was: Job, job: Job, cluster: Cluster) -> Iterator[Report]:
 def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
     spec, script, queued_s = job.spec, job.script, job.entered_s
     association, partition = association_of(cluster, spec, job.partition), cluster.partitions.get(job.partition)
-    cpus, qos = requested.requested_cpus(job), cluster.registry.qos.get((spec.qos or "").lower())
+    cpus, qos = requested.requested_cpus(job), cluster.registry.qos.get(lowered(spec.qos or ""))
     memory_mib = requested.requested_memory_mib(cluster, job, _sizes(cluster.fingerprint, cluster.shape_version))
     told = DbdJobStart(
         account=spec.account or (association.account if association else None),

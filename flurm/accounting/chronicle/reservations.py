@@ -9,6 +9,7 @@ from flurm.accounting.chronicle.jobs import places
 from flurm.accounting.reports import Report
 from flurm.bridge.reservations import flag_bits
 from flurm.core.policy.tres import tracked
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.registry import CPU
 from flurm.core.records.reservations import Reservation, lets_in
@@ -43,11 +44,11 @@ def _by_id(cluster: Cluster) -> dict[int, Reservation]:
 def _told(cluster: Cluster, known: Reservation, previous_s: int) -> DbReservation:
     here = cluster.settings.cluster_name.lower()
     rows = cluster.registry.associations.values() if known.users or known.accounts else ()
-    named = tuple(map(str.lower, known.users))
+    named = tuple(map(lowered, known.users))
     payers = (
         row.id for row in rows
         if row.cluster == here and not row.deleted and bool(row.user) == bool(known.users)
-        and lets_in(named, [row.user.lower()]) and lets_in(known.accounts, [row.account])
+        and lets_in(named, [lowered(row.user)]) and lets_in(known.accounts, [row.account])
     )  # fmt: skip
     return DbReservation(
         assocs=",".join(map(str, sorted(payers))),

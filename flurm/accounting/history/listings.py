@@ -16,6 +16,7 @@ from flurm.accounting.registry import shown
 from flurm.accounting.registry.draft import Draft, Words, among, words
 from flurm.accounting.reports import Deed
 from flurm.core.jobs.targets import Target, parse_target
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import CPU
 from protocol import hostlist
 from protocol import messages as wire
@@ -37,7 +38,7 @@ def _during(table: sa.Table, start_s: int, end_s: int) -> Any:
 
 
 def _mentions(text: str | None, wanted: Words) -> bool:
-    return not wanted or any(each in (text or "").lower() for each in words(wanted))
+    return not wanted or any(each in lowered(text or "") for each in words(wanted))
 
 
 def _is_in_state(state: int, wanted: int) -> bool:

@@ -9,6 +9,7 @@ from typing import Any
 from flurm.accounting.importing.source import Source
 from flurm.accounting.registry import limits
 from flurm.core.records import registry as r
+from flurm.core.records.case import lowered
 from protocol.dbd_constants import AccountFlag, AssocFlag
 from protocol.messages import DbAssocMembers, DbQos
 
@@ -36,9 +37,9 @@ def registry_of(source: Source, uid_of: Callable[[str], int | None]) -> r.Regist
             rows += [*its, site.with_(features=_words(each["features"]), **place)]
     for each in source.rows("acct_coord"):
         if not each["deleted"]:
-            coordinated[each["user"].lower()].append(each["acct"].lower())
+            coordinated[lowered(each["user"])].append(lowered(each["acct"]))
     for each in source.rows("user"):
-        name, level = each["name"].lower(), min(max(each["admin_level"], 1), 3)
+        name, level = lowered(each["name"]), min(max(each["admin_level"], 1), 3)
         his = tuple(sorted(coordinated[name])), accounts[name], wckeys[name]
         rows.append(r.User(name, uid_of(each["name"]), level, *his, deleted=bool(each["deleted"])))
     owners = {each.user for each in rows if isinstance(each, r.Association | r.WcKey)} - {"", r.ROOT}
@@ -67,16 +68,16 @@ def _of_all_clusters(source: Source) -> Iterator[r.Row]:
     for each in source.rows("federation"):
         yield r.Federation(each["name"].lower(), each["flags"] or 0, deleted=bool(each["deleted"]))
     for each in source.rows("acct"):
-        _note_coordination(source, each["name"].lower(), each, AccountFlag.USER_COORD)
-        yield r.Account(each["name"].lower(), each["description"], each["organization"], deleted=bool(each["deleted"]))
+        _note_coordination(source, lowered(each["name"]), each, AccountFlag.USER_COORD)
+        yield r.Account(lowered(each["name"]), each["description"], each["organization"], deleted=bool(each["deleted"]))
     for each in source.rows("qos"):
         preempts = tuple(map(int, _words(each["preempt"]))), each["preempt_mode"] or 0
-        named = each["name"].lower(), each["id"], each["description"] or "", each["flags"] or 0
+        named = lowered(each["name"]), each["id"], each["description"] or "", each["flags"] or 0
         yield r.Qos(*named, *preempts, _limits(each, DbQos), deleted=bool(each["deleted"]))
     parts = [each for each in source.rows("clus_res") if not each["deleted"]]
     for each in source.rows("res"):
         yield r.SharedResource(
-            f"{each['name']}@{each['server']}".lower(), each["id"], each["description"] or "", each["manager"] or "",
+            lowered(f"{each['name']}@{each['server']}"), each["id"], each["description"] or "", each["manager"] or "",
             each["count"], each.get("last_consumed") or 0, each["flags"],
             {p["cluster"]: p.get("allowed") or p.get("percent_allowed", 0) for p in parts if p["res_id"] == each["id"]},
             each.get("mod_time") or 0, deleted=bool(each["deleted"]),
@@ -87,7 +88,9 @@ def _of_cluster(
     source: Source, cluster: str, accounts: Defaults, wckeys: Defaults
 ) -> Iterator[r.Association | r.WcKey]:
     for each in source.rows(f"{cluster}_assoc"):
-        account, user, partition, parent = (each[name].lower() for name in ("acct", "user", "partition", "parent_acct"))
+        account, user, partition, parent = (
+            lowered(each[name]) for name in ("acct", "user", "partition", "parent_acct")
+        )
         _note_coordination(source, account, each, AssocFlag.USER_COORD)
         if each["is_def"] == 1 and not each["deleted"]:
             accounts[user][cluster] = account
@@ -97,7 +100,7 @@ def _of_cluster(
             deleted=bool(each["deleted"]),
         )  # fmt: skip
     for each in source.rows(f"{cluster}_wckey"):
-        user, name = each["user"].lower(), each["wckey_name"]
+        user, name = lowered(each["user"]), each["wckey_name"]
         if each["is_def"] == 1 and not each["deleted"]:
             wckeys[user][cluster] = name
         yield r.WcKey(cluster, user, name, each["id_wckey"], deleted=bool(each["deleted"]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from flurm.accounting.registry import associations, choosing
 from flurm.accounting.registry.draft import Draft, among, denied, lines, listed, name_of, unchanged, words
 from flurm.accounting.registry.shown import Shown
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import ROOT, Account, Association, User
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
@@ -86,7 +87,7 @@ def add(request: wire.DbdAccounts, draft: Draft) -> None:
 def add_everywhere(request: wire.DbdAddAccounts, draft: Draft) -> str:
     """DBD_ADD_ACCOUNTS_COND: each account on each cluster."""
     cond, record = request.cond, request.rec
-    names, parent = [name_of(each) for each in cond.acct_list or ()], (cond.assoc.parent_acct or ROOT).lower()
+    names, parent = [name_of(each) for each in cond.acct_list or ()], lowered(cond.assoc.parent_acct or ROOT)
     wanted = [Association(cluster, name) for cluster in associations.clusters_of(cond, draft) for name in names]
     new = [name for name in names if _add(name, parent, record, draft)]
     added = [row for row in wanted if associations.add(row, cond.assoc, draft)]

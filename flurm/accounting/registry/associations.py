@@ -12,6 +12,7 @@ from flurm.accounting.registry import limits
 from flurm.accounting.registry.choosing import below, chosen
 from flurm.accounting.registry.draft import Draft, among, denied, lines, listed, name_of, unchanged, words
 from flurm.core.outcome import AdminLevel
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import ROOT, Account, Association, Site, User, changed_ids
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
@@ -52,7 +53,7 @@ def add(row: Association, record: wire.DbAssocMembers, draft: Draft) -> bool:
     registry = draft.registry
     if registry.has(row):
         return False
-    parent = row.account if row.user else (record.parent_acct or ROOT).lower()
+    parent = row.account if row.user else lowered(record.parent_acct or ROOT)
     is_anothers = not row.user and draft.clusters_with(row.account) and not draft.looks_after(row.account)
     if is_anothers or not draft.looks_after(parent, row.cluster):
         raise denied()
@@ -145,7 +146,7 @@ def modify(request: wire.DbdModifyAssocs, draft: Draft) -> wire.DbdLines:
     for row in rows:
         if not (is_his_choice or _may_change(row, draft)):
             raise denied()
-        parent = (record.parent_acct or row.parent).lower() if row.parent else ""
+        parent = lowered(record.parent_acct or row.parent) if row.parent else ""
         if parent != row.parent:
             _check_move(row, parent, draft)
         if update(Dbd.DBD_MODIFY_ASSOCS, row, record, draft, parent=parent) != row or not record.parent_acct:

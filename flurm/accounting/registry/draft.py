@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from flurm.accounting.reports import Own, Report
 from flurm.core.outcome import AdminLevel
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import Association, Registry, Row, User
 from flurm.net.persistent import TurnedDown
 from protocol.errno import Errno
@@ -103,12 +104,12 @@ class Draft:
 
 def words(given: Words) -> list[str]:
     """The names in a list, as the registry has them."""
-    return [(each or "").lower() for each in given or ()]
+    return [lowered(each or "") for each in given or ()]
 
 
 def among(value: object, wanted: Words) -> bool:
     """Whether a filter's list lets a value pass; an empty one lets all."""
-    return not wanted or str(value).lower() in words(wanted)
+    return not wanted or lowered(str(value)) in words(wanted)
 
 
 def listed(table: Mapping[str, R], with_deleted: object = False, names: Words = None) -> list[R]:
@@ -121,7 +122,7 @@ def name_of(given: str | None) -> str:
     """The name for a new row. Raises TurnedDown."""
     if not given or len(given) > LONGEST_NAME or not given.isprintable():
         raise TurnedDown(Errno.ESLURM_BAD_NAME, f"A name has 1 to {LONGEST_NAME} characters that can be printed")
-    return given.lower()
+    return lowered(given)
 
 
 def lines(said: Iterable[str], error: int = 0) -> DbdLines:

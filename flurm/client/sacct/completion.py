@@ -17,6 +17,7 @@ from flurm.client.accounting.asking import gid_of, moment, parts, uid_of
 from flurm.client.sacct.fields import COLUMNS, state_named
 from flurm.client.steps.names import selected
 from flurm.config import Config
+from flurm.core.records.case import lowered
 from protocol.constants import NO_VAL
 from protocol.hostlist import expand
 
@@ -44,7 +45,7 @@ _BEGINNING = re.compile(
 _PAIR = re.compile(r"(\w+)=(.*?)(?= [A-Z]\w+=| *$)")
 _SAME: dict[str, tuple[str, Callable[[str], object]]] = {
     "user": ("uid", uid_of), "group": ("gid", gid_of), "name": ("Name", str), "partition": ("Partition", str),
-    "accounts": ("Account", str.lower), "qos": ("QOS", str.lower), "wckeys": ("WcKey", str),
+    "accounts": ("Account", lowered), "qos": ("QOS", lowered), "wckeys": ("WcKey", str),
     "state": ("JobState", lambda word: states.job_state(state_named(word))),
 }  # fmt: skip
 """Options that list values of a key."""

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from flurm.client.accounting.asking import Accounts
 from flurm.client.sacctmgr import jobs, resources, settings
 from flurm.client.sacctmgr.sentence import Sentence
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import ROOT
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
@@ -68,7 +69,7 @@ def _are_users_of_accounts(said: Sentence, verb: str) -> bool:
 def _add(said: Sentence) -> str:
     if said.kind == "user" and said.record.default_acct:
         said.which["accounts"] = list(
-            dict.fromkeys([*said.which.get("accounts", ()), said.record.default_acct.lower()])
+            dict.fromkeys([*said.which.get("accounts", ()), lowered(said.record.default_acct)])
         )
     if said.kind in ("user", "coordinator") and "accounts" not in said.which:
         raise ValueError("say to which account: account=NAME")
@@ -84,7 +85,7 @@ def _add_coordinators(said: Sentence) -> str:
     users, accounts = said.which["users"], said.which["accounts"]
     for kind, names in (("account", accounts), ("user", users)):
         of_them = Sentence("list", [kind, f"names={','.join(names)}"], said.asked)
-        there = {each.name.lower() for each in said.asked.items(of_them.number("GET"), of_them.cond())}
+        there = {lowered(each.name) for each in said.asked.items(of_them.number("GET"), of_them.cond())}
         if lacking := {*names} - there:
             raise ValueError(f"there is no {kind} '{min(lacking)}'")
     said.asked.ask(said.number("ADD"), said.cond())

@@ -14,6 +14,7 @@ from flurm.client.accounting.table import named
 from flurm.client.sacctmgr.flat_file import text_of_line
 from flurm.client.sacctmgr.kept import Kept
 from flurm.core.outcome import AdminLevel
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import ROOT
 from flurm.storage.files import write_over
 from protocol import messages as wire
@@ -41,7 +42,7 @@ def dump(words: list[str], asked: Accounts, slurm_user: str) -> None:
     if not (cluster := given.get("cluster", "").lower()):
         raise ValueError("name the cluster to dump")
     kept, me = Kept(cluster, asked), texts.user_name(os.getuid())
-    level = kept.users.get(me.lower(), wire.DbUser()).admin_level
+    level = kept.users.get(lowered(me), wire.DbUser()).admin_level
     if me not in (ROOT, slurm_user) and level < AdminLevel.OPERATOR:
         raise ValueError("a dump is for operators and administrators: others may not see all of a cluster")
     if kept.cluster is None:
@@ -81,7 +82,7 @@ def _lines(cluster: str, kept: Kept, asked: Accounts) -> Iterator[str]:
             yield text_of_line("Parent", parent, None, None, asked)
         for place in places or ():
             if place.user:
-                yield text_of_line("User", place.user, kept.users.get(place.user.lower(), wire.DbUser()), place, asked)
+                yield text_of_line("User", place.user, kept.users.get(lowered(place.user), wire.DbUser()), place, asked)
             else:
                 account = kept.accounts.get(place.acct, wire.DbAccount())
                 yield text_of_line("Account", place.acct or "", account, place, asked)

@@ -21,6 +21,7 @@ from flurm.client import texts
 from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
 from flurm.client.sacctmgr import values as v
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import ROOT
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
@@ -30,11 +31,11 @@ from protocol.errors import EncodeError
 __all__ = ["LIMITS", "OWN", "Entry", "Line", "entry_of", "lines_in", "text_of_line", "told_at"]
 
 _COORDINATED = v.Kind(
-    lambda text, _: [wire.DbCoord(each, 1) for each in parts(text.lower())],
+    lambda text, _: [wire.DbCoord(each, 1) for each in parts(lowered(text))],
     lambda accounts, _: ",".join(sorted(each.name for each in accounts or () if each.direct)),
 )
 _KEYS = v.Kind(
-    lambda text, _: [wire.DbWckey(name=each) for each in parts(text.lower())],
+    lambda text, _: [wire.DbWckey(name=each) for each in parts(lowered(text))],
     lambda keys, _: ",".join(sorted(each.name for each in keys or ())),
 )
 
@@ -137,7 +138,7 @@ def _line(number: int, text: str, parent: str) -> Line:
         raise ValueError(f"expected a line such as \"Parent - '{ROOT}'\" before it")
     if title == "Parent" and pairs:
         raise ValueError(f"{pairs[0][0]} belongs on the line of the account: that of a parent has its name alone")
-    return Line(number, title, name.lower(), parent, pairs)
+    return Line(number, title, lowered(name), parent, pairs)
 
 
 def _value(text: str, at: int) -> tuple[str, int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flurm.client.accounting.asking import Accounts
 from flurm.client.sacctmgr.sentence import Sentence
+from flurm.core.records.case import lowered
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
@@ -15,7 +16,7 @@ Where = tuple[str, str, str]
 
 def where(place: wire.DbAssocMembers) -> Where:
     """What tells it from the others of its cluster."""
-    return place.acct or "", (place.user or "").lower(), (place.partition or "").lower()
+    return place.acct or "", lowered(place.user or ""), lowered(place.partition or "")
 
 
 def places_of(cluster: str, asked: Accounts) -> dict[Where, wire.DbAssocMembers]:
@@ -34,11 +35,11 @@ class Kept:
         self.users: dict[str, wire.DbUser] = {}
         for user in asked.items(Dbd.DBD_GET_USERS, wire.DbUserCond(with_coords=1)):
             user.default_acct, user.default_wckey, user.wckey_list = None, None, []
-            self.users[user.name.lower()] = user
+            self.users[lowered(user.name)] = user
         for (account, name, _), place in self.places.items():
             if place.is_def == 1 and name in self.users:
                 self.users[name].default_acct = account
         for key in asked.items(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond([cluster])) if self.cluster else ():
-            if key.name and key.id and (owner := self.users.get(key.user.lower())):
+            if key.name and key.id and (owner := self.users.get(lowered(key.user))):
                 owner.wckey_list = [*(owner.wckey_list or ()), key]
                 owner.default_wckey = key.name if key.is_def == 1 else owner.default_wckey

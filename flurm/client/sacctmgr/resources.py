@@ -12,6 +12,7 @@ from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, parts, unquoted
 from flurm.client.sacctmgr.values import COUNT
 from flurm.client.shortened import Word
+from flurm.core.records.case import lowered
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NO_VAL16
 from protocol.constants import DbdMessageType as Dbd
@@ -130,7 +131,7 @@ def _read(verb: str, words: list[str], asked: Accounts) -> tuple[wire.DbResCond,
     known = before_set = _FILTERS | {"add": _VALUES, "list": _OF_LISTS}.get(verb, {})
     for word in words:
         key, _, typed = word.partition("=") if "=" in word else ("names", "", word)
-        text = unquoted(typed).lower()
+        text = lowered(unquoted(typed))
         if word.lower() in ("set", "where"):
             if word.lower() == "set" and verb in ("delete", "list"):
                 raise ValueError(f"`set` does not go with {verb}")

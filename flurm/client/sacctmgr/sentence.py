@@ -10,6 +10,7 @@ from flurm.client.accounting.asking import Accounts, parts, unquoted
 from flurm.client.accounting.table import named
 from flurm.client.sacctmgr import values as v
 from flurm.client.shortened import words as shortened
+from flurm.core.records.case import lowered
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
@@ -132,7 +133,7 @@ class Sentence:
         elif not parts(text):
             raise ValueError(f"{key}= names nothing")
         else:
-            self.which.setdefault(found, []).extend(parts(text.lower()))
+            self.which.setdefault(found, []).extend(parts(lowered(text)))
 
     def _needs_text(self, value: v.Value) -> bool:
         """No keeper takes amounts away for an empty list of them, and FLURM's keep a text that is set to nothing."""

@@ -12,6 +12,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.sacctmgr.changes import InVain
 from flurm.client.sacctmgr.sentence import Sentence
+from flurm.core.records.case import lowered
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
@@ -62,7 +63,7 @@ def _read(words: list[str], asked: Accounts) -> Sentence:
     if said.kind not in ("account", "user", "qos") or said.thing.names not in said.which:
         raise ValueError("name the accounts, users or QOS whose usage is reset")
     part = "where"
-    for word in map(str.lower, words):
+    for word in map(lowered, words):
         part = word if word in ("set", "where") else part
         if is_meant([word]) and part != "set":
             raise ValueError("RawUsage=0 goes behind `set`")

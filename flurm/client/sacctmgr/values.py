@@ -12,6 +12,7 @@ from flurm.client.accounting.asking import IN_MIB, Accounts, parts
 from flurm.client.accounting.table import fraction, named
 from flurm.client.federation import STATES, state_text
 from flurm.config.values import memory_mib
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import AS_PARENT, CPU, LEVELS, MEMORY, NODE
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, PreemptMode
 from protocol.dbd_constants import ClusterClass, QosFlag
@@ -153,7 +154,7 @@ def _preempted(bits: Any, asked: Accounts) -> str:
     return ",".join(sorted(name for number, name in asked.qos.items() if bits and bits.mask >> number & 1))
 
 
-TEXT = Kind(lambda text, _: text.lower(), lambda value, _: value)
+TEXT = Kind(lambda text, _: lowered(text), lambda value, _: value)
 COUNT = Kind(_count, lambda value, _: value if value < NO_VAL else None)
 SHARES = Kind(
     lambda t, asked: AS_PARENT if t.lower() == "parent" else _count(t, asked),

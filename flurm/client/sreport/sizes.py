@@ -13,6 +13,7 @@ from flurm.client.accounting.table import Column
 from flurm.client.sreport.question import Question, Row
 from flurm.client.sreport.units import Amount
 from flurm.client.steps.names import selected
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import CPU
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
@@ -98,7 +99,7 @@ class Sizes:
         question = self._question
         cond = wire.DbAssocCond(cluster_list=question.clusters, with_deleted=1, flags=AssocCondFlag.WITH_DELETED)
         known = {(each.cluster, each.id): each for each in question.asked.items(Dbd.DBD_GET_ASSOCS, cond)}
-        named = {each.lower() for each in question.listed("accounts") or ["root"]}
+        named = {lowered(each) for each in question.listed("accounts") or ["root"]}
         goes_by = "parent_acct" if "acctasparent" in question.said else "acct"
 
         def above(job: wire.DbJob) -> list[str]:

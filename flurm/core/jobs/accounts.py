@@ -9,6 +9,7 @@ from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.licenses import with_deficits
 from flurm.core.policy import usage
 from flurm.core.policy.terms import Terms, terms_of
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -51,8 +52,8 @@ def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
         account, wckey = found.account, registry.users[found.user].default_wckeys.get(found.cluster, "")
     return spec.with_(
         account=account,
-        qos=(spec.qos or "").lower() or next((each.name for each in registry.qos.values() if each.id == qos_id), None),
-        wckey=(spec.wckey or "").lower() or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
+        qos=lowered(spec.qos or "") or next((each.name for each in registry.qos.values() if each.id == qos_id), None),
+        wckey=lowered(spec.wckey or "") or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
     )
 
 
@@ -107,16 +108,16 @@ def refusal_of_key(cluster: Cluster, spec: JobSpec) -> Refusal | None:
         return Refusal.INVALID_ACCOUNT
     registry = cluster.registry
     wckey = (spec.wckey or "").removeprefix("*") or registry.users[found.user].default_wckeys.get(found.cluster, "")
-    return None if registry.has(WcKey(found.cluster, found.user, wckey.lower())) else Refusal.INVALID_WCKEY
+    return None if registry.has(WcKey(found.cluster, found.user, lowered(wckey))) else Refusal.INVALID_WCKEY
 
 
 def is_welcome(cluster: Cluster, spec: JobSpec, partition: Partition) -> bool:
     """Whether AllowAccounts and DenyAccounts let a job in; an account stands for those below it too."""
-    allowed, denied = (partition.allow_accounts or "all").lower(), (partition.deny_accounts or "").lower()
+    allowed, denied = lowered(partition.allow_accounts or "all"), lowered(partition.deny_accounts or "")
     if "associations" not in cluster.accounting.enforced or (allowed == "all" and not denied):
         return True
     above = cluster.registry.lineage(association_of(cluster, spec, partition.name))
-    names = {(spec.account or "").lower(), *(each.account for each in above)}
+    names = {lowered(spec.account or ""), *(each.account for each in above)}
     return names.isdisjoint(denied.split(",")) if allowed == "all" else not names.isdisjoint(allowed.split(","))
 
 
@@ -129,7 +130,7 @@ def has_its_qos(cluster: Cluster, terms: Terms) -> bool:
 
 def is_qos_welcome(spec: JobSpec, partition: Partition) -> bool:
     """Whether AllowQos and DenyQos let a job in; where no accounts are kept it has none."""
-    allowed, denied = (partition.allow_qos or "all").lower(), (partition.deny_qos or "").lower()
+    allowed, denied = lowered(partition.allow_qos or "all"), lowered(partition.deny_qos or "")
     return not spec.qos or (spec.qos not in denied.split(",") if allowed == "all" else spec.qos in allowed.split(","))
 
 

@@ -7,6 +7,7 @@ from typing import Any
 from flurm.core.policy import waivers
 from flurm.core.policy.limits import OF_QOS, Bound, Group, Measure, bounds_of, groups_of
 from flurm.core.policy.tres import WALL, there_for
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.memo import Memo
@@ -95,7 +96,7 @@ def groups_in(cluster: Cluster, whose: JobSpec | Payer, partitions: Iterable[str
 
 def qos_named(cluster: Cluster, name: str | None) -> Qos | None:
     """Unless it is deleted."""
-    found = cluster.registry.qos.get((name or "").lower())
+    found = cluster.registry.qos.get(lowered(name or ""))
     return None if found is None or found.deleted else found
 
 
@@ -134,12 +135,12 @@ def _waived(terms: Terms, names: tuple[str, ...]) -> Terms:
 def _association(cluster: Cluster, payer: Payer) -> Association | None:
     """That of the user in the job's account or his default one: for the partition, else for all."""
     registry, here = cluster.registry, cluster.settings.cluster_name.lower()
-    named = registry.users.get((payer.user_name or "").lower())
+    named = registry.users.get(lowered(payer.user_name or ""))
     user = registry.user_with(payer.user_id) if named is None or named.deleted else named
     if user is None:
         return None
-    whose = here, (payer.account or user.default_accounts.get(here, "")).lower(), user.name
-    return registry.association(*whose, payer.partition.lower()) or registry.association(*whose)
+    whose = here, lowered(payer.account or user.default_accounts.get(here, "")), user.name
+    return registry.association(*whose, lowered(payer.partition)) or registry.association(*whose)
 
 
 def _absolute(cluster: Cluster, qos: Qos, partition: Partition | None) -> Qos:

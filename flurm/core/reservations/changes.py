@@ -8,6 +8,7 @@ from flurm.core.nodes.partitions import SIGNS, edited_nodes, resolve_nodes
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.places import features
 from flurm.core.policy.terms import qos_named
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.reservations import PERIODS_S, PURGE_AFTER_S, Reservation, Wish
@@ -133,7 +134,7 @@ def _check_associations(cluster: Cluster, new: Reservation, was: Reservation) ->
     known = {(row.user, account) for row in rows for account in (row.account, None)}
     for name, account in needed:
         by_number = registry.user_with(new.uids[name])
-        if known.isdisjoint({(name.lower(), account), (by_number.name if by_number else name.lower(), account)}):
+        if known.isdisjoint({(lowered(name), account), (by_number.name if by_number else lowered(name), account)}):
             raise _Refused(Refusal.INVALID_ACCOUNT)
 
 
@@ -141,7 +142,7 @@ def _payers(reservation: Reservation) -> set[tuple[str, str | None]]:
     """Each of its users with each of its accounts, where both are those who may; else with None, for any account."""
     users, accounts = reservation.users, reservation.accounts
     are_paired = accounts and not any(name.startswith("-") for name in (*users, *accounts))
-    wanted = [name.lower() for name in accounts] if are_paired else [None]
+    wanted = [lowered(name) for name in accounts] if are_paired else [None]
     return {(user.removeprefix("-"), account) for user in users for account in wanted}
 
 
@@ -177,7 +178,7 @@ def _exists(cluster: Cluster, wish: Wish, field: str, name: str) -> bool:
             return name in wish.uids
         case "accounts":
             here = cluster.settings.cluster_name.lower()  # a copy of a daemon's registry has associations, no accounts
-            return not are_demanded(cluster) or cluster.registry.association(here, name.lower()) is not None
+            return not are_demanded(cluster) or cluster.registry.association(here, lowered(name)) is not None
         case "qos":
             return qos_named(cluster, name) is not None
     return field == "groups" or name in cluster.partitions

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from flurm.accounting import tres
+from flurm.core.records.case import lowered
 from flurm.net.persistent import TurnedDown
 from flurm.rest.answers import sent_back
 from flurm.rest.calls import Call, Operation, Result, with_defaults
@@ -84,9 +85,9 @@ def _put_account(call: Call, account: wire.DbAccount) -> None:
 def _remove_other_coordinators(call: Call, account: wire.DbAccount) -> None:
     """An empty list removes nobody: a GET without `with_coords` gives one, and may be sent back."""
     cond = ACCOUNTS.named(account.name, ACCOUNTS.query.read({"with_coords": True}, call.scene))
-    named = {(each.name or "").lower() for each in account.coordinators or ()}
+    named = {lowered(each.name or "") for each in account.coordinators or ()}
     there = (each for found in call.listed(ACCOUNTS.question, cond) for each in found.coordinators or ())
-    for name in [each.name for each in there if each.direct and each.name.lower() not in named]:
+    for name in [each.name for each in there if each.direct and lowered(each.name) not in named]:
         if named:
             _change(call, Dbd.DBD_REMOVE_ACCOUNT_COORDS, wire.DbdAccountCoords([account.name], USERS.named(name)))
         else:
@@ -113,7 +114,7 @@ def _put_user(call: Call, user: wire.DbUser) -> None:
     for account in user.coord_accts or ():
         _add_coordinator(call, account.name, wire.DbCoord(name, account.direct))
     if user.coord_accts is not None:
-        _tell_other_accounts(call, name, {(each.name or "").lower() for each in user.coord_accts})
+        _tell_other_accounts(call, name, {lowered(each.name or "") for each in user.coord_accts})
     changed = replace(user, name=user.old_name and user.name, old_name=None, assoc_list=None, wckey_list=None)
     if user.default_acct and not call.listed(ASSOCIATIONS.question, wire.DbAssocCond(user_list=[name])):
         call.scene.warn(f"{name} has no association yet: the account of the first will be the default", "default")
@@ -152,7 +153,7 @@ def _put_qos(call: Call, qos: wire.DbQos) -> None:
         if not (qos.name or owner):
             raise Failure(f"there is no QOS with the id {qos.id}", Errno.ESLURM_INVALID_QOS, "id")
         qos.name = qos.name or owner
-        if (qos.name or "").lower() != owner:
+        if lowered(qos.name or "") != owner:
             call.scene.warn(f"'id' has no effect: {qos.id} is not that of {qos.name!r:.66}, and the name counts", "id")
     if _is_there(call, QOS, qos.name):
         _change(call, Dbd.DBD_MODIFY_QOS, wire.DbdModifyQos(QOS.named(qos.name), replace(qos, name=None)))

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from flurm.accounting import tres
 from flurm.bridge.task_lists import as_written
+from flurm.core.records.case import lowered
 from flurm.rest.kinds import LIMIT16, LIMIT32, LIMIT64, TEXT, U32, U64, Kind, Schemas, texts_of, whole
 from flurm.rest.scene import Scene
 from flurm.rest.shapes import Many, Row, Shape, Word, Words, whole_record
@@ -172,8 +173,8 @@ AMOUNTS = _Amounts()
 
 def qos_id(given: Any, scene: Scene) -> int:
     """Of a QOS by its name or id; 0 for no name. Raises ValueError."""
-    word = TEXT.read(given, scene).lower()
-    found = next((number for number, name in scene.qos.items() if word in (name.lower(), str(number))), 0)
+    word = lowered(TEXT.read(given, scene))
+    found = next((number for number, name in scene.qos.items() if word in (lowered(name), str(number))), 0)
     if word and not found:
         raise ValueError(f"there is no QOS {word[:64]!r}")
     return found

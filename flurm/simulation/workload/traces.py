@@ -120,8 +120,8 @@ def _of_sacct(row: dict[str, str]) -> Past | None:
         _seconds(first("elapsedraw", "elapsed")),
         _count(first("ncpus", "alloccpus", "reqcpus")),
         60 * int(minutes) if minutes.isdecimal() else _seconds(limit) if limit[:1].isdigit() else 0,
-        first("user", "uid").lower(),
-        first("account").lower(),
+        lowered(first("user", "uid")),
+        lowered(first("account")),
         first("partition"),
         _count(first("nnodes", "allocnodes") or "0"),
     )
