@@ -64,7 +64,8 @@ def test_sattach_and_scontrol_find_the_step_of_a_task_or_of_a_part(site):
     parts = batch(site, f"-J b : -J b --wrap {shlex.quote(f'srun --het-group=1 {step}')}")
     site.until("[ -e /mnt/alice/up0 -a -e /mnt/alice/up1 -a -e /mnt/alice/up ]")
     for name, said in {f"{array}_0.0": "in 0a\n", f"{array}_1.0": "in 1a\n", f"{parts}+1.0": "in b\n"}.items():
-        assert site.tries(f"timeout 2 flurm sattach {name}").stdout == said
+        attached = f"flurm sattach {name} > {name} & until [ -s {name} ]; do sleep 0.1; done; kill -9 $!"
+        assert site.does(f"{attached}; cat {name}") == said
     for task in (f"{array}_0", f"{array}_1"):
         for name, steps in {task: ["0", "batch"], f"{task}.0": ["0"]}.items():
             shown = site.does(f"flurm scontrol -o show step {name}").splitlines()

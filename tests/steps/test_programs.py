@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.slurm.test_clients import why_not
+from tests.steps.site import Site
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
@@ -27,7 +29,9 @@ print(executor.cluster, job.result(), [each.result() for each in executor.map_ar
     assert python(site, program).splitlines()[-1] == "slurm 0 [32, 9]"  # this site names no accounting
 
 
-def test_psij(site):
+@pytest.mark.skipif(bool(why_not("22.05")), reason=why_not("22.05") or "")
+def test_psij():
+    """On a site of its own: it stumbles over any job of its user whose reason has a blank, ended ones too."""
     program = """
 from pathlib import Path
 from psij import Job, JobExecutor, JobSpec, ResourceSpecV1
@@ -37,7 +41,8 @@ job = Job(JobSpec("/bin/hostname", launcher="srun", stdout_path=out, resources=R
 JobExecutor.get_instance("slurm", config=SlurmExecutorConfig(queue_polling_interval=1)).submit(job)
 print(job.wait().state, sorted(out.read_text().split()))
 """
-    assert python(site, program) == "COMPLETED ['n1', 'n2']\n"
+    with Site() as site:
+        assert python(site, program) == "COMPLETED ['n1', 'n2']\n"
 
 
 def test_snakemake(site):
