@@ -380,3 +380,19 @@ def test_the_newest_srun_joins_the_task_that_it_names_in_the_place_of_a_step(tas
 def test_relative_0_is_not_the_same_as_none(relative, first_node):
     cluster, _ = a_job_of_two_nodes()
     assert steps._spec(plain(relative=relative), context(cluster)).first_node == first_node
+
+
+@pytest.mark.parametrize("excluded", ["n9", "n1,n9", "n1.example.org", "n[1-"])
+def test_a_step_is_refused_that_excludes_what_is_no_node(excluded):
+    _, reply = asked(plain(exc_nodes=excluded), *a_job_of_two_nodes())
+    assert reply == Rejected(Refusal.INVALID_NODE_NAME)
+
+
+def test_a_step_may_exclude_a_node_outside_its_job():
+    _, reply = asked(plain(exc_nodes="n4"), *a_job_of_two_nodes())
+    assert isinstance(reply, StepCreated)
+
+
+def test_the_newest_srun_may_exclude_what_is_no_node():
+    _, reply = asked(plain(exc_nodes="n9"), *a_job_of_two_nodes(), version=Version.V26_05)
+    assert isinstance(reply, StepCreated)
