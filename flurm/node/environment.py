@@ -106,7 +106,8 @@ def batch_variables(
     the node daemon has; what is empty is left out.
     """
     cpus = expand_counts(spec.cpus_per_node, spec.cpu_count_reps)
-    tasks = _tasks_as_listed(spec) or tasks_per_node(spec.ntasks, spec.cpus_per_task, cpus)
+    listed = tasks_as_listed(spec.environment, spec.node_list, spec.ntasks)
+    tasks = listed or tasks_per_node(spec.ntasks, spec.cpus_per_task, cpus)
     on_node = cpus[spec.node_id] if spec.node_id < len(cpus) else 1
     variables = {
         "ENVIRONMENT": "BATCH",
@@ -195,17 +196,17 @@ def compress_counts(counts: Sequence[int]) -> str:
     return ",".join(f"{value}(x{times})" if times > 1 else str(value) for value, times in groups)
 
 
-def _tasks_as_listed(spec: LaunchSpec) -> list[int]:
+def tasks_as_listed(environment: Iterable[str], node_list: str, ntasks: int) -> list[int]:
     """Those of each node with --distribution=arbitrary; none where the list is not this job's: it may be inherited."""
     start = "SLURM_ARBITRARY_NODELIST="
-    text = next((item.removeprefix(start) for item in spec.environment if item.startswith(start)), "")
+    text = next((item.removeprefix(start) for item in environment if item.startswith(start)), "")
     if not text:
         return []
     try:
-        listed, nodes = Counter(expand(text)), expand(spec.node_list)
+        listed, nodes = Counter(expand(text)), expand(node_list)
     except HostlistError:
         return []
-    return [listed[name] for name in nodes] if listed.keys() == set(nodes) and listed.total() == spec.ntasks else []
+    return [listed[name] for name in nodes] if listed.keys() == set(nodes) and listed.total() == ntasks else []
 
 
 def _in_turns(ntasks: int, room: Sequence[int]) -> list[int]:

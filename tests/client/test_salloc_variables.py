@@ -16,3 +16,9 @@ def test_its_steps_inherit_the_network(parts, name):
     got = [Allocation(job_id=7 + part, cpus_per_node=[1], cpu_count_reps=[1]) for part in range(parts)]
     jobs = [submitted("--network=fast", "--wrap=true")] * parts
     assert _Stay(got, CONTROLLER, None, None, 0)._environment(jobs)[name] == "fast"
+
+
+def test_the_tasks_on_each_node_are_as_its_list_of_them_has_it():
+    got = [Allocation(job_id=7, node_list="n[1,3]", cpus_per_node=[2], cpu_count_reps=[2])]
+    jobs = [submitted("-n3", "--distribution=arbitrary", "--nodelist=n3,n1,n3", "--wrap=true")]
+    assert _Stay(got, CONTROLLER, None, None, 0)._environment(jobs)["SLURM_TASKS_PER_NODE"] == "1,2"

@@ -23,7 +23,7 @@ from flurm.client.steps.ends import exit_status
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.voice import Voice
 from flurm.config import Config
-from flurm.node.environment import compress_counts, tasks_per_node
+from flurm.node.environment import compress_counts, tasks_as_listed, tasks_per_node
 from flurm.threads import helper
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16
@@ -154,7 +154,8 @@ class _Stay:
     def _variables(self, job: wire.JobDescription, got: wire.Allocation) -> dict[str, str]:
         asked = dict(each.split("=", 1) for each in job.environment if each and not each.startswith(_FOR_NODES))
         per_task = 1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task
-        tasks = tasks_per_node(job.num_tasks, per_task, allocation.cpus_of(got))
+        listed = tasks_as_listed(filter(None, job.environment), got.node_list or "", job.num_tasks)
+        tasks = listed or tasks_per_node(job.num_tasks, per_task, allocation.cpus_of(got))
         own = {"SLURM_TASKS_PER_NODE": compress_counts(tasks), "SLURM_NODE_ALIASES": "(null)"}
         own |= dict.fromkeys(_OF_TASKS if job.num_tasks != NO_VAL else (), str(job.num_tasks))
         own |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
