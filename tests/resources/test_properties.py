@@ -20,6 +20,8 @@ ASKS = [
     "gpu:2",
     "gpu:a:1",
     "gpu:b:2",
+    "gpu:a:1,gres/gpu:b:1",
+    "gpu:a:3,gres/gpu:b:2",
     "gpu:5",
     "shard:1",
     "shard:3",

@@ -15,12 +15,13 @@ from flurm.core.places import devices
 from flurm.core.places.asks import Ask, BadGres, asks_of, counts_in, valid_asks_of
 from flurm.core.places.demand import features_of
 from flurm.core.places.features import check, matches
+from flurm.core.places.means import Means, deal, least_of, suffice_together
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.oversubscription import WHOLE_NODES
 from flurm.core.places.quotas import sockets_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.gres import Device, Devices, Grants
+from flurm.core.records.gres import GPU, Device, Devices, Grants
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import Resources
@@ -54,18 +55,22 @@ class Room(NamedTuple):
     all_cpus: int = UNLIMITED
     """What the job is charged for: under CR_CPU not every thread of its cores."""
 
+    @property
+    def means(self) -> Means:
+        """What it has for devices."""
+        return Means(self.stock, self.cores.bit_count() * self.threads, self.memory_mib)
+
     def most(self, ask: Ask) -> int:
         """How many devices it has for an ask, each with its CPUs and its memory."""
-        pairs = (self.cores.bit_count() * self.threads, ask.cpus_each), (self.memory_mib, ask.memory_each_mib)
-        return min([devices.most(self.stock, ask), *(there // each for there, each in pairs if each)])
+        return self.means.most(ask, least_of(self.asks))
 
     def tasks(self, spec: StepSpec) -> int:
         """How many tasks there is room for; with --overcommit one more always is."""
         tasks = self._tasks_on_cpus(spec)
-        for ask in self.asks:
-            there = self.most(ask)
-            tasks = 0 if there < ask.on_a_node(1) else min(tasks, there // ask.per_task) if ask.per_task else tasks
-            tasks = min(tasks, there * spec.ntasks_per_tres) if spec.ntasks_per_tres else tasks
+        if self.asks:
+            tasks = self.means.tasks(self.asks, tasks)
+            if spec.ntasks_per_tres:
+                tasks = min(tasks, spec.ntasks_per_tres * sum(self.most(ask) for ask in self.asks if ask.name == GPU))
         return tasks if not _takes_all(spec) or self.stock == self.all_stock else 0
 
     def _tasks_on_cpus(self, spec: StepSpec) -> int:
@@ -270,7 +275,9 @@ def _chosen(rooms: list[Room], required: set[str], spec: StepSpec, *, spreads: b
         for order, suffice in orders:
             if suffice[count - 1]:
                 chosen = {room.node for room in order[:count]}
-                return [room for room in rooms if room.node in chosen]
+                found = [room for room in rooms if room.node in chosen]
+                if suffice_together((room.means for room in found), least_of(found[0].asks)):
+                    return found
     return []
 
 
@@ -291,11 +298,13 @@ def _shares(rooms: list[Room], spec: StepSpec, listed: list[str], turn: int) -> 
     else:
         tasks_on = counts(spec.num_tasks, [room.tasks(spec) for room in rooms], turn)
     picked = [room.stock if _takes_all(spec) else () for room in rooms]
-    for ask in rooms[0].asks:
-        dealt = devices.dealt(ask.in_all, [room.most(ask) for room in rooms])
+    asks = rooms[0].asks
+    dealt = deal([room.means for room in rooms], [least_of(asks, tasks) for tasks in tasks_on]) if asks else []
+    for ask in asks:
+        if ask.is_dealt and sum(own[ask] for own in dealt) < ask.in_all:
+            return Refusal.INVALID_GRES
         for at, room in enumerate(rooms):
-            count = dealt[at] if ask.is_dealt else ask.on_a_node(tasks_on[at])
-            if (more := devices.pick(room.stock, ask, count, ())) is None:
+            if (more := devices.pick(room.stock, ask, dealt[at][ask], ())) is None:
                 return Refusal.INVALID_GRES
             picked[at] += more
     return tuple(_share(*each, spec) for each in zip(rooms, tasks_on, picked, strict=True))

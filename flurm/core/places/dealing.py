@@ -3,10 +3,11 @@
 from collections.abc import Collection, Iterator
 from heapq import heapify, heappop, heappush
 
-from flurm.core.places import devices, offers
+from flurm.core.places import offers
 from flurm.core.places.asks import Ask
 from flurm.core.places.demand import Demand
 from flurm.core.places.free import Free
+from flurm.core.places.means import Means, cpus_with, deal, least_of, suffice_together
 from flurm.core.records.bits import bits_of
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.record import UNLIMITED
@@ -18,6 +19,7 @@ class Capacities(dict[int, int]):
     def __init__(self, demand: Demand, free: Free) -> None:
         self._demand, self._free = demand, free
         self._dealt = [ask for ask in demand.gres if ask.is_dealt]
+        self._least = least_of(demand.gres, sockets=demand.sockets) if self._dealt else {}
         self._own_floors = dict(demand.own_floors)
         self._alike: dict[tuple[object, ...], int] = {}
         self._shares: dict[tuple[object, ...], NodeShare | None] = {}
@@ -47,8 +49,11 @@ class Capacities(dict[int, int]):
         share = self._shares[key] = offers.share(self._demand, self._room(index), cpus, counts)
         return share
 
+    def _means(self, index: int) -> Means:
+        return Means(self._free.stock(index), self[index], self._free.memory[index])
+
     def _devices(self, index: int, ask: Ask) -> int:
-        return offers.most_devices(self._room(index), ask, self[index])
+        return self._means(index).most(ask, self._least)
 
     def snuggest(self, nodes: int, cpus: int) -> int | None:
         """The node with the fewest CPUs that has so many; for a job with devices the first that has all."""
@@ -76,7 +81,10 @@ class Capacities(dict[int, int]):
 
     def have_the_devices(self, nodes: Collection[int]) -> bool:
         """Whether they have as many together as the job asks for in all."""
-        return not self._dealt or all(sum(self._devices(e, ask) for e in nodes) >= ask.in_all for ask in self._dealt)
+        return not self._dealt or (
+            all(sum(self._devices(e, ask) for e in nodes) >= ask.in_all for ask in self._dealt)
+            and suffice_together(map(self._means, nodes), self._least)
+        )
 
     def with_the_devices(self, first: dict[int, int], others: int) -> Iterator[dict[int, int]]:
         """These nodes and enough others for that: the richest of the lowest weights, then the richest of all."""
@@ -87,7 +95,7 @@ class Capacities(dict[int, int]):
             for index in (*first, *order)[: self._demand.max_nodes]:
                 chosen[index] = self[index]
                 lacks = [lack - count for lack, count in zip(lacks, has[index], strict=True)]
-                if max(lacks) <= 0:
+                if max(lacks) <= 0 and suffice_together(map(self._means, chosen), self._least):
                     yield chosen
                     break
 
@@ -95,6 +103,8 @@ class Capacities(dict[int, int]):
         """Each node gives its floor, earlier ones as much as they can, but no core that later ones can spare."""
         demand, shares, layout = self._demand, [], self._free.layout
         counts, floors = self._deal_devices(chosen)
+        if any(sum(own[at] for own in counts) < ask.in_all for at, ask in enumerate(demand.gres) if ask.is_dealt):
+            return None
         if self._own_floors:
             floors = [max(floor, self._own_floors.get(index, 0)) for index, floor in zip(chosen, floors, strict=True)]
         if demand.is_even or demand.padded:  # tasks go to the CPUs that the job has anyway before it takes more
@@ -131,10 +141,9 @@ class Capacities(dict[int, int]):
         asks, floor = self._demand.gres, self._demand.floor
         if not self._dealt:
             return [()] * len(chosen), [floor] * len(chosen)
-        dealt = {ask: devices.dealt(ask.in_all, [self._devices(each, ask) for each in chosen]) for ask in self._dealt}
-        counts = list(zip(*(dealt.get(ask, [0] * len(chosen)) for ask in asks), strict=True))
-        cpus = (sum(count * ask.cpus_each for count, ask in zip(own, asks, strict=True)) for own in counts)
-        return counts, [max(floor, each) for each in cpus]
+        dealt = deal([self._means(each) for each in chosen], [self._least] * len(chosen))
+        counts = [tuple(own[ask] if ask.is_dealt else 0 for ask in asks) for own in dealt]
+        return counts, [max(floor, cpus_with(own)) for own in dealt]
 
 
 def _in_whole_cores(cpus: int, threads: int, needed: int, least: int) -> int:

@@ -10,6 +10,7 @@ import msgspec
 from flurm.core.places import features, names, oversubscription
 from flurm.core.places.asks import Ask, asks_of
 from flurm.core.places.caps import Caps
+from flurm.core.places.means import cpus_with, least_of
 from flurm.core.places.memory import Memory, memory_of, usual_memory
 from flurm.core.places.quotas import Quota, quota_of
 from flurm.core.places.wanted import (
@@ -139,7 +140,7 @@ def demand_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Demand:
         wanted = wanted._replace(**usual_memory(cluster.settings, wanted, partition))
     words, asks = cluster.settings.selection, _completed(cluster.settings, wanted, partition)
     for ask in asks:
-        wanted = _sized_for(wanted, ask)
+        wanted = _sized_for(wanted, ask, asks)
     if "cr_one_task_per_core" in words and not wanted.ntasks_per_core:
         wanted = wanted._replace(ntasks_per_core=1)
     spared = _spared_cores(cluster, wanted)
@@ -177,8 +178,8 @@ def _completed(settings: Settings, wanted: Wanted, partition: Partition) -> tupl
     return tuple(found)
 
 
-def _sized_for(wanted: Wanted, ask: Ask) -> Wanted:
-    """The nodes, tasks and CPUs that follow from an ask."""
+def _sized_for(wanted: Wanted, ask: Ask, asks: tuple[Ask, ...]) -> Wanted:
+    """The nodes, tasks and CPUs that follow from one of its asks."""
     on_a_node = ask.on_a_node(1, wanted.sockets_per_node or 1)
     if ask.in_all and (ask.per_node or ask.per_socket):
         nodes = -(-ask.in_all // on_a_node)
@@ -186,9 +187,14 @@ def _sized_for(wanted: Wanted, ask: Ask) -> Wanted:
     if ask.per_task:
         tasks = ask.in_all // ask.per_task or wanted.num_tasks
         each = -(-wanted.min_cpus // tasks) if tasks else 1  # further tasks would want further cards
-        cpus = max(wanted.cpus_per_task or 1, ask.per_task * ask.cpus_each, each)
+        cpus = max(wanted.cpus_per_task or 1, cpus_with({e: e.per_task for e in asks}), each)
         wanted = wanted._replace(num_tasks=tasks, cpus_per_task=cpus)
-    return wanted._replace(min_cpus_per_node=max(wanted.min_cpus_per_node or 1, on_a_node * ask.cpus_each))
+    return wanted._replace(min_cpus_per_node=max(wanted.min_cpus_per_node or 1, _cpus_of_cards(wanted, asks)))
+
+
+def _cpus_of_cards(wanted: Wanted, asks: tuple[Ask, ...]) -> int:
+    """Those that come with the fewest cards that a node gives."""
+    return cpus_with(least_of(asks, sockets=wanted.sockets_per_node or 1))
 
 
 def _spared_cores(cluster: Cluster, wanted: Wanted) -> int | None:
@@ -275,7 +281,7 @@ def _as_tasks(wanted: Wanted, asks: tuple[Ask, ...], least: int, memory: Memory)
         return least
     if not (is_tied or wanted.num_tasks or wanted.ntasks_per_node) and least > memory.least_cpus:
         return least
-    return max((ask.on_a_node(1, wanted.sockets_per_node or 1) * ask.cpus_each for ask in asks), default=0)
+    return _cpus_of_cards(wanted, asks)
 
 
 def _own_floors(cluster: Cluster, wanted: Wanted, unit: int, floor: int) -> tuple[tuple[int, int], ...]:

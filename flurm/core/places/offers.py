@@ -8,8 +8,8 @@ from itertools import zip_longest
 from typing import NamedTuple
 
 from flurm.core.places import devices
-from flurm.core.places.asks import Ask
 from flurm.core.places.demand import Demand
+from flurm.core.places.means import Means
 from flurm.core.places.quotas import sockets_of
 from flurm.core.records.bits import bits_of, lowest
 from flurm.core.records.gres import GPU, PARTS, Devices
@@ -61,12 +61,6 @@ def capacity(demand: Demand, room: Room) -> int:
     cpus = min(most, cpus_of(demand, node, count))
     cpus -= cpus % demand.unit
     return cpus if cpus >= demand.floor else 0
-
-
-def most_devices(room: Room, ask: Ask, cpus: int) -> int:
-    """How many the node has for an ask, each with its CPUs, out of so many, and its memory."""
-    pairs = (cpus, ask.cpus_each), (room.memory_mib, ask.memory_each_mib)
-    return min([devices.most(room.stock, ask), *(there // each for there, each in pairs if each)])
 
 
 def share(demand: Demand, room: Room, cpus: int, counts: Sequence[int] = ()) -> NodeShare | None:
@@ -159,13 +153,8 @@ def _near(node: Node, picked: Devices) -> list[int]:
 def _cpus_with_devices(demand: Demand, room: Room) -> int:
     """CPUs of as many tasks as there are devices for."""
     cpus = room.node.cpus
-    for ask in demand.gres:
-        there = most_devices(room, ask, room.node.cpus)
-        if there < ask.on_a_node(1, demand.sockets):
-            return 0
-        if ask.per_task:
-            cpus = min(cpus, (ask.per_node or there) // ask.per_task * demand.unit)
-    return cpus
+    most = min([cpus, *(ask.per_node // ask.per_task for ask in demand.gres if ask.per_node and ask.per_task)])
+    return min(cpus, Means(room.stock, cpus, room.memory_mib).tasks(demand.gres, most, demand.sockets) * demand.unit)
 
 
 def _picked(demand: Demand, room: Room, cpus: int, counts: Sequence[int]) -> Devices | None:

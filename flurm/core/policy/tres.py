@@ -6,6 +6,7 @@ from functools import lru_cache
 
 from flurm.core.places import licenses
 from flurm.core.places.asks import valid_asks_of
+from flurm.core.places.means import cpus_with, memory_with
 from flurm.core.records import buffers
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import Device, Grant, totals
@@ -95,11 +96,12 @@ def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, 
     memory_mib = (spec.memory_per_cpu_mib or 0) * cpus or (spec.memory_per_node_mib or 0) * spec.min_nodes
     cpus, memory_mib = size or (cpus, memory_mib)
     gres = []
-    for ask in valid_asks_of(spec):
-        count = ask.total(spec.min_nodes, spec.num_tasks or spec.min_nodes, spec.sockets_per_node or 1)
-        cpus = max(cpus, min(count * ask.cpus_each, _MOST))
-        memory_mib = min(count * ask.memory_each_mib, _MOST) or memory_mib
-        gres.append(Grant(ask.name, type=ask.type, count=count))
+    if asks := valid_asks_of(spec):
+        shape = spec.min_nodes, spec.num_tasks or spec.min_nodes, spec.sockets_per_node or 1
+        counts = {ask: ask.total(*shape) for ask in asks}
+        cpus = max(cpus, min(cpus_with(counts), _MOST))
+        memory_mib = min(memory_with(counts), _MOST) or memory_mib
+        gres = [Grant(ask.name, type=ask.type, count=count) for ask, count in counts.items()]
     return amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, _of_job(gres, spec))
 
 

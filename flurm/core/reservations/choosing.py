@@ -156,13 +156,14 @@ def _take_devices(cluster: Cluster, wanted: Reservation, now_s: int, free: Free,
 def _with_devices(cluster: Cluster, wanted: Reservation, free: Free, candidates: int) -> Reservation | None:
     """What a job would get that asks for as much; a GPU comes with a CPU at least."""
     cpus, nodes, is_even = sum(wanted.core_counts), wanted.node_count or 1, wanted.has_gres_per_node
+    cards = sum(count for (name, _), count in gres_of(wanted).items() if name == GPU)
     asks = tuple(
-        Ask(*key, count, count // nodes * is_even, cpus_each=max(1, cpus // count) * (key[0] == GPU))
+        Ask(*key, count, count // nodes * is_even, cpus_each=max(1, cpus // cards) if key[0] == GPU else 0)
         for key, count in gres_of(wanted).items()
     )
     demand = Demand(
         max(cpus, nodes), min_nodes=nodes, max_nodes=wanted.node_count or UNLIMITED, target_nodes=nodes, gres=asks,
-        features=wanted.features, floor=max(1, cpus // nodes * is_even, *(e.per_node * e.cpus_each for e in asks)),
+        features=wanted.features, floor=max(1, cpus // nodes * is_even, sum(e.per_node * e.cpus_each for e in asks)),
     )  # fmt: skip
     known = mask_of(node.index for node in free.layout.nodes if node.found)
     if (found := place(demand, free, candidates & known)) is None:
