@@ -22,7 +22,7 @@ from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs.step_tasks import ARBITRARY, way_of
 from flurm.core.places import asks
-from flurm.core.places.names import BadNodeList, expand
+from flurm.core.places.names import BadNodeList, expand, names_unknown_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
@@ -60,7 +60,7 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     refusal = _beyond_limits(record, job, context) or _not_built(record, job, context)
     if refusal is not None:
         return Rejected(refusal)
-    if context.version < Version.V26_05 and not _are_nodes(record.exc_nodes, context.cluster):
+    if context.version < Version.V26_05 and names_unknown_nodes(context.cluster, record.exc_nodes):
         return Rejected(Refusal.INVALID_NODE_NAME)
     if option := _unbuilt_option(record, job):
         return unbuilt.refused(option)
@@ -72,14 +72,6 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     if record.step_id.step_id != NO_VAL:
         command = command.with_(step_id=record.step_id.step_id)
     return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
-
-
-def _are_nodes(excluded: str | None, cluster: Cluster) -> bool:
-    """Whether the cluster has them all. A misspelt name lets the step run where it was not to, as in Slurm 26.05."""
-    try:
-        return all(name in cluster.nodes for name in expand(excluded or ""))
-    except BadNodeList:
-        return False
 
 
 def _leave_the_choice(record: wire.StepCreateRequest, job: Job) -> None:
