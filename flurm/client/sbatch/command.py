@@ -258,20 +258,23 @@ def _tell_forecast(parts: list[WillRunResponse], where: str, program: str) -> No
 
 
 def _wait(job_id: int, controller: Controller) -> int:
-    """Ask until the job is over; its exit code, of an array the highest."""
+    """Ask until the job is over; its exit code, of an array the highest, also of tasks that are forgotten by then."""
     pause_s = _FIRST_POLL_S
+    statuses: dict[int, int] = {}
     while True:
         pause_s = min(pause_s * 2, _LONGEST_POLL_S)
         time.sleep(pause_s)
         try:
-            found = federation.job(job_id, controller, ShowFlag.ALL)
+            found = federation.job(job_id, controller, ShowFlag.ALL | ShowFlag.STRUCK_OUT)
         except Refused as error:
             if error.number == Errno.ESLURM_INVALID_JOB_ID:
                 Voice("sbatch").complain(f"job {job_id} is no longer known; `sacct -j {job_id}` tells how it ended")
-                return 0
+                break
             continue
+        statuses |= {job.job_id: _status(job) if is_over(job) else 0 for job in found}
         if all(is_over(job) for job in found):
-            return max((_status(job) for job in found), default=0)
+            break
+    return max(statuses.values(), default=0)
 
 
 def _status(job: JobInfo) -> int:
