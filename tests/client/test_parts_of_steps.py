@@ -167,6 +167,24 @@ def test_parts_that_name_their_nodes_leave_the_others_to_each_other(monkeypatch)
     assert [each.options["nodes"] for each in parts_of("-w n1 a : -w n2 b", got)] == ["1", "1"]
 
 
+@pytest.mark.parametrize(
+    ("variable", "line", "nodes"),
+    [
+        ("SLURM_JOB_NUM_NODES=1", "", "1"),
+        ("SLURM_JOB_NUM_NODES=2", "-n4", "2"),
+        ("SLURM_JOB_NUM_NODES=1", "-r1", "1"),
+        ("SLURM_JOB_NUM_NODES=1", "-x n1", "1"),
+        ("SLURM_JOB_NUM_NODES=1", "-N2", "2"),
+        ("SLURM_JOB_NUM_NODES=9", "", "3"),
+        ("SLURM_JOB_NUM_NODES=0", "", "3"),
+        ("SLURM_NNODES=1", "", "3"),
+    ],
+)
+def test_a_script_that_lowers_the_jobs_count_of_nodes_gets_steps_on_so_many(variable, line, nodes, monkeypatch):
+    monkeypatch.setenv(*variable.split("="))
+    assert parts_of(f"{line} a", PLAIN)[0].options["nodes"] == nodes
+
+
 def test_a_hint_is_handed_on_to_the_parts_of_a_new_job_and_not_to_those_of_a_step():
     lines = ("--hint=nomultithread a : b", None), ("--jobid=7 --hint=nomultithread a : b", OF_TWO)
     assert ["hint" in parts_of(*each)[1].options for each in lines] == [True, False]

@@ -41,7 +41,7 @@ _OF_SRUN = (
     flag("label", "l", variable="SLURM_LABELIO"),
     takes("mpi", variable="SLURM_MPI_TYPE", never_empty=True),
     flag("multi_prog"),
-    takes("nodes", "N", variable="SLURM_JOB_NUM_NODES SLURM_NNODES"),
+    takes("nodes", "N", variable="SLURM_JOB_NUM_NODES"),
     takes("ntasks", "n", variable="SLURM_NTASKS SLURM_NPROCS"),
     takes("ntasks_per_core", variable="SLURM_NTASKS_PER_CORE"),
     takes("ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", variable="SLURM_NTASKS_PER_GPU", never_empty=True),

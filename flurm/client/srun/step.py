@@ -49,7 +49,8 @@ def within(
     is_part: bool = False,
     packs: bool = False,
 ) -> Options:
-    """The options of a step in a job that is there: unless it is told, it has all nodes that it may have.
+    """The options of a step in a job that is there: unless it is told, it has as many nodes as
+    SLURM_JOB_NUM_NODES counts, which a script may lower, and without that all that it may have.
 
     Nodes that it names are among as many as the job's variables count. It has just those where there are no such
     variables, or where it `is_part` of a step whose other parts need nodes of the same job. `packs`: the site has
@@ -64,8 +65,8 @@ def within(
     allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
     if "nodes" not in typed:
         named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
-        at_least = min(int(inherited), allowed) if inherited.isdecimal() and not is_part else 0
-        nodes = max(named, at_least) if named else max(1, allowed)
+        counted = min(int(inherited), allowed) if inherited.isdecimal() and not is_part else 0
+        nodes = max(named, counted) or max(1, allowed)
         is_packed = tasks and "nodelist" not in options and _is_packed(options, packs=packs and not is_part)
         found["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
     elif not (tasks or is_part) and (ends := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
