@@ -205,12 +205,12 @@ def test_simple_one_for_one(world):
 
 def test_simple_one_for_one_shutdown(world):
     """Children end beside each other: three that take their time take no longer than one."""
-    world.sup(worker("member", shutdown_ms=50), strategy=SIMPLE_ONE_FOR_ONE)
+    world.sup(worker("member", shutdown_ms=300), strategy=SIMPLE_ONE_FOR_ONE)
     world.system.spawn(NeverAnswers, name="never_answers")
     pids = [world.system.start_child("sup_test", {"slow": True, "tag": tag}) for tag in range(3)]
     begun_s = world.system.monotonic_s()
     world.system.stop_process("sup_test", "shutdown")
-    assert 0.049 <= world.system.monotonic_s() - begun_s < 0.14
+    assert 0.299 <= world.system.monotonic_s() - begun_s < 0.85
     assert [world.ended(pid) for pid in pids] == ["killed"] * 3
     assert sorted(world.system.env["terminated"]) == [0, 1, 2]
 
