@@ -283,9 +283,8 @@ class Pass:
     def _find_a_place(
         self, job: Job, task_id: int | None, shape: Shape, standing: Standing, *, insists: bool = True
     ) -> Tried:
-        if (shape.partition.name, shape.reservation) in self._waiting.blocked and not self._waiting.may_overtake(
-            job, shape
-        ):
+        is_behind = (shape.partition.name, shape.reservation) in self._waiting.blocked
+        if is_behind and not self._waiting.may_overtake(job, task_id, shape):
             return shape.unavailable or BEHIND
         if 0 < self._rules.most_starts <= len(self.starts):
             return BEHIND

@@ -43,10 +43,13 @@ class Waiting:
         """The nodes in service, without any job."""
         return Free.empty(self._timeline.free.layout, self._timeline.free.usable)
 
-    def may_overtake(self, job: Job, shape: Shape) -> bool:
-        """Whether a job is tried that stands behind a blocked one; where no further one is, its shape is settled."""
+    def may_overtake(self, job: Job, task_id: int | None, shape: Shape) -> bool:
+        """Whether a job is tried that stands behind a blocked one; where no further one is, its shape is settled.
+        It counts once in a partition, for all its reservations and preferences."""
         rules = self._rules
         if self._depth and not self._counts:
+            return True
+        if (turn := (job.id, task_id, shape.partition.name)) in self._tried:
             return True
         for_all = (None, rules.most_tried), (shape.partition.name, rules.most_of_a_partition)
         if not self._depth or any(0 < count <= self._tried[key] for key, count in for_all):
@@ -54,7 +57,7 @@ class Waiting:
             return False
         if 0 < rules.most_of_a_user <= self._tried[job.spec.user_id]:
             return False
-        self._tried.update((None, shape.partition.name, job.spec.user_id))
+        self._tried.update((None, shape.partition.name, job.spec.user_id, turn))
         return True
 
     def verdict(

@@ -82,3 +82,12 @@ def test_a_preference_does_not_take_a_script_from_the_node_that_it_needs():
     site.do(c.UpdateJob(0, Target(job), spec_changes={"prefer": "fast"}, now_s=site.now_s))
     site.wait()
     assert site.job(job).node_names == ("old",)
+
+
+@pytest.mark.parametrize("word", ["bf_max_job_user=1", "bf_max_job_part=2", "bf_max_job_test=2"])
+def test_looking_for_preferred_nodes_does_not_use_up_a_jobs_turn_in_backfill(word):
+    site = site_of("", "", "PartitionName=both Nodes=old,new", f"SchedulerParameters={word}")
+    site.run(2, 60, BOB, partitions=("new",))
+    site.run(1, 60, BOB, partitions=("old",))
+    site.run(2, 60, BOB, partitions=("both",))
+    assert site.job(site.run(1, 5, partitions=("both", "new"), prefer="fast")).node_names == ("old",)
