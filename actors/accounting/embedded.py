@@ -25,6 +25,7 @@ from flurm.accounting.keeper import Keeper
 from flurm.config import Config
 from flurm.core import commands
 from flurm.core.effects import Done
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import Registry, Row
 from flurm.otp import SystemPort
 from flurm.threads import helper
@@ -52,7 +53,7 @@ class Embedded(Keeper):
 
     def __init__(self, system: SystemPort[Any]) -> None:
         self._system, self._env = system, system.env
-        self.own_cluster = self.config.cluster_name.lower()
+        self.own_cluster = lowered(self.config.cluster_name)
         super().__init__(Books(Path(self.config.state_dir), self.config.accounting_url, self.own_cluster))
         self.books.bring, self.books.check = self._bring, self._end_undone_runs
         if self.books.is_restored and self._env.store.snapshot is not None:

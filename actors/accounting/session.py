@@ -25,6 +25,7 @@ from flurm.accounting.desk import Desk
 from flurm.accounting.keeper import Keeper
 from flurm.bridge.configure import slurm_user_id
 from flurm.bridge.readable import make_readable
+from flurm.core.records.case import lowered
 from flurm.keepalive import keep_alive
 from flurm.net.persistent import TurnedDown
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
@@ -90,7 +91,7 @@ def _opened(server: PersistServer, arrival: Arrival, env: AccountingEnvironment)
         _check_room(env.accounts, uid)
     env.accounts.has_let_in(arrival.data[2:])
     make_readable(opening.init)
-    cluster, (host, port, *_) = (opening.init.cluster_name or "").lower(), arrival.connection.getsockname()
+    cluster, (host, port, *_) = lowered(opening.init.cluster_name or ""), arrival.connection.getsockname()
     desk = Desk(env.accounts, uid, opening.version, cluster, arrival.peer[0], (host.removeprefix("::ffff:"), port))
     return desk, server.accept(opening.version)
 

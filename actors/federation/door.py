@@ -14,6 +14,7 @@ from actors.net.listener import Arrival
 from actors.net.sockets import send_all
 from flurm.bridge.federation.contacts import Contact
 from flurm.core.outcome import is_super_user
+from flurm.core.records.case import lowered
 from flurm.net.persistent import TurnedDown
 from flurm.otp import OtpError, SystemPort
 from protocol.auth import CredentialError, Identity
@@ -55,7 +56,7 @@ def welcome(arrival: Arrival, system: SystemPort[ControllerEnvironment]) -> None
     """Answer such an opening; who is let in has a visit, which ends his earlier one. Raises OSError, DecodeError."""
     env, server = system.env, PersistServer(Form.CONTROLLER, limit=MOST_REQUEST)
     opening = server.receive_init(decode_frame(arrival.data))
-    name = (opening.init.cluster_name or "").lower()
+    name = lowered(opening.init.cluster_name or "")
     try:
         identity, sibling = _checked(opening, name, arrival.peer[0], env)
     except TurnedDown as refusal:

@@ -25,6 +25,7 @@ from flurm.bridge.federation.contacts import Contact
 from flurm.bridge.federation.writing import ALONE, message_of, sync_for
 from flurm.core.commands import Delivered
 from flurm.core.federation import post
+from flurm.core.records.case import lowered
 from flurm.core.records.letters import Letter, Lock
 from flurm.net.persistent import Connection, TurnedDown
 from flurm.net.rpc import Unreachable
@@ -139,7 +140,7 @@ class Line(GenServer[ControllerEnvironment]):
 
     def _connect(self, addresses: list[Address], version: int) -> Connection:
         env, config = self.system.env, self.system.env.config
-        init = wire.PersistInit(0, config.cluster_name.lower(), PersistType.FED, config.slurmctld_port)
+        init = wire.PersistInit(0, lowered(config.cluster_name), PersistType.FED, config.slurmctld_port)
         failure: Exception = Unreachable("its controller has not registered")
         confirm(self)
         for address in dict.fromkeys(addresses):

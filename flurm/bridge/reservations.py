@@ -136,7 +136,7 @@ def _is_his(known: Reservation, context: Context) -> bool:
         return False
     if not known.accounts:
         return bool(known.users or known.groups)
-    registry, here = context.cluster.registry, context.cluster.settings.cluster_name.lower()
+    registry, here = context.cluster.registry, lowered(context.cluster.settings.cluster_name)
     he = registry.user_with(context.uid)
     his = (row for row in registry.associations.values() if he and (row.cluster, row.user) == (here, he.name))
     return any(lets_in(known.accounts, {e.account for e in registry.lineage(row)}) for row in his if not row.deleted)

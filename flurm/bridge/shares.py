@@ -146,7 +146,7 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answe
     """REQUEST_ASSOC_MGR_INFO."""
     view = _View(context)
     answer = wire.AssocMgrInfoResponse([*view.tres.values()], [], [], [])
-    here = context.cluster.settings.cluster_name.lower()
+    here = lowered(context.cluster.settings.cluster_name)
     for row in view.seen(request, PrivateData.USAGE, PrivateData.USERS) if request.flags & _ASSOCIATIONS else ():
         (shares, usage, level), (running, submitted) = view.shares.parts(row), view.counts("association", row.id)
         its = wire.DbAssocUsage(

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from flurm.client.errors import CommandError, Refused
+from flurm.core.records.case import lowered
 from protocol.constants import SELECT_CONS_TRES, MessageType
 from protocol.messages import DbCluster, DbClusterCond, DbFederation, JobDescription, WillRunResponse
 from protocol.versions import OLDEST, Version
@@ -140,7 +141,7 @@ def with_siblings(controller: Controller) -> list[Controller]:
         members = federation_of(controller).cluster_list or []
     except Refused:  # the next request will say so
         return []
-    own = (controller.cluster or "").lower()
+    own = lowered(controller.cluster or "")
     members.sort(key=lambda each: (each.name != own, each.name))
     return [controller.of_cluster(each) for each in members if each.name == own or each.control_port]
 
@@ -184,7 +185,7 @@ def _registered(program: str, text: str, home: Controller) -> list[DbCluster]:
     from flurm.client.accounting.asking import accounts, parts
     from protocol.constants import DbdMessageType
 
-    names = [] if "all" in parts(text.lower()) else parts(text.lower())
+    names = [] if "all" in parts(lowered(text)) else parts(lowered(text))
     with accounts(program, home) as asked:
         known = asked.items(DbdMessageType.DBD_GET_CLUSTERS, DbClusterCond(cluster_list=[*names] or None))
     for name in (name for name in names if all(each.name != name for each in known)):

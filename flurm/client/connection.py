@@ -20,6 +20,7 @@ from flurm.client.credentials import own_credentials
 from flurm.client.errors import STANDBY, CommandError, NotSetUp, Refused
 from flurm.config import Config, ConfigError
 from flurm.config.nearby import load_nearest
+from flurm.core.records.case import lowered
 from flurm.net.rpc import NotConnected, Unreachable, send
 from protocol.auth import FrameSigner, JwtSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
@@ -75,9 +76,9 @@ class Controller:
 
     def turn_to(self, record: DbCluster) -> None:
         """Ask that cluster from now on. Of the own one all controllers are known, of another the one that leads."""
-        self.federation, name = record.fed_name or "", (record.name or "").lower()
-        if name != (self.cluster or "").lower():
-            self.is_remote = name != self.config.cluster_name.lower()
+        self.federation, name = record.fed_name or "", lowered(record.name or "")
+        if name != lowered(self.cluster or ""):
+            self.is_remote = name != lowered(self.config.cluster_name)
             own = [(each.host, each.port) for each in self.config.all_controllers]
             self.addresses = [(record.control_host or "", record.control_port)] if self.is_remote else own
             self.names = [host for host, _ in self.addresses]

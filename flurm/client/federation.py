@@ -12,6 +12,7 @@ from flurm.client.clusters import federation_of, with_siblings
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_over
+from flurm.core.records.case import lowered
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.dbd_constants import FEDERATION_STATE_BASE, FederationState
 from protocol.errno import Errno
@@ -126,7 +127,7 @@ def runs(named: SelectedStep, controller: Controller) -> tuple[int, Controller]:
 
 def member(name: str | None, controller: Controller) -> Controller | None:
     """The sibling of this name; None where there is none that has an address."""
-    if not name or "," in name or name.lower() == (controller.cluster or "").lower():
+    if not name or "," in name or lowered(name) == lowered(controller.cluster or ""):
         return None
     return next((each for each in with_siblings(controller) if each.cluster == name), None)
 
@@ -137,7 +138,7 @@ def show(controller: Controller) -> int:
         federation = federation_of(controller)
     except Refused as error:
         raise CommandError(f"slurm_load_federation error: {error}") from error
-    own = (controller.cluster or "").lower()
+    own = lowered(controller.cluster or "")
     if federation.name:
         print(f"Federation: {federation.name}")
     for each in sorted(federation.cluster_list or (), key=lambda each: (each.name != own, each.name)):

@@ -19,6 +19,7 @@ from flurm.core.nodes.power import rounds as power
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.names import expand
 from flurm.core.policy.priority import lined_up, measured
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
@@ -72,7 +73,7 @@ def _configured(cluster: Cluster, command: Configure) -> Outcome:
     )
     cluster = recounted(cluster)
     if command.accounting.keeper == "controllers":
-        registry = with_site(cluster.own_registry, command.settings.cluster_name.lower())
+        registry = with_site(cluster.own_registry, lowered(command.settings.cluster_name))
         cluster = cluster.with_(own_registry=with_tres(registry, command.accounting.tracked))
     if fresh or cluster.machine_version >= 2:
         following = cluster.next_job_id if cluster.next_job_id <= command.settings.max_job_id else 0

@@ -4,6 +4,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from flurm.core.effects import Done, Effect, Rejected, Reply
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
@@ -56,7 +57,7 @@ def is_operator(cluster: Cluster, user_id: int) -> bool:
 
 def is_coordinator(cluster: Cluster, user_id: int, job: Job) -> bool:
     """Whether he looks after the account of a job."""
-    user, here = cluster.registry.user_with(user_id), cluster.settings.cluster_name.lower()
+    user, here = cluster.registry.user_with(user_id), lowered(cluster.settings.cluster_name)
     return user is not None and cluster.registry.coordinates(user, here, job.spec.account or "")
 
 

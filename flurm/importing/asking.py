@@ -20,6 +20,7 @@ from flurm.client.errors import Refused
 from flurm.config import Config
 from flurm.config.accounting import daemon_addresses, keeper_of
 from flurm.config.values import strings
+from flurm.core.records.case import lowered
 from flurm.core.records.power import Kept
 from flurm.importing import spool
 from flurm.net import rpc
@@ -242,7 +243,7 @@ def of_the_accounts(config: Config, signer: FrameSigner) -> dict[str, Any]:
     """The fields of `Answers` with ids that slurmctld does not tell. Nothing where no accounting daemon answers."""
     if keeper_of(config) != "daemon":
         return {}
-    name = config.cluster_name.lower()
+    name = lowered(config.cluster_name)
     not_over = wire.DbReservationCond([name], time_start=int(time.time()), time_end=NO_VAL)
     try:
         with connect(daemon_addresses(config), name, signer) as connection:

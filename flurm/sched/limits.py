@@ -10,6 +10,7 @@ from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure
 from flurm.core.policy.tally import Excess, Need
 from flurm.core.policy.terms import NO_RESERVE, Terms, terms_of
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, JobSpec
@@ -43,7 +44,7 @@ def standing_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> Standi
 def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms) -> Verdict | None:
     if not cluster.accounting.is_named:
         return None
-    accounting, is_known = cluster.accounting, cluster.settings.cluster_name.lower() in cluster.registry.sites
+    accounting, is_known = cluster.accounting, lowered(cluster.settings.cluster_name) in cluster.registry.sites
     if accounting.has_limits and accounting.keeper == "daemon" and not is_known:
         return Verdict(_LIMIT, "the accounting daemon has not told the limits yet")
     if is_known and not terms.lineage and "associations" in accounting.enforced:

@@ -14,6 +14,7 @@ from itertools import groupby, islice
 from typing import NamedTuple
 
 from flurm.core.policy import usage
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.registry import AS_PARENT, Association
 
@@ -36,7 +37,7 @@ class ShareTree:
     """A cluster's associations with what each, and all below it, has used."""
 
     def __init__(self, cluster: Cluster, dampening: int = 1) -> None:
-        here, flags = cluster.settings.cluster_name.lower(), cluster.scheduling.priorities.flags
+        here, flags = lowered(cluster.settings.cluster_name), cluster.scheduling.priorities.flags
         self._registry, self._dampening, self._is_oblivious = (
             cluster.registry,
             max(1, dampening),

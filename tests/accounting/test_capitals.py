@@ -30,3 +30,16 @@ def test_such_an_account_is_made_charged_listed_and_rid_of_its_jobs(keeper, data
         assert office.does(f"{whose}squeue -h -A Århus -q Über -o '%a %q'") == "Århus Über\n"
         assert "Århus|alice" in office.does(f"{whose}sshare -anP -A Århus -o account,user")
         assert office.does(f"{whose}scancel -A Århus; squeue -h -t running") == ""
+
+
+@pytest.mark.parametrize("whose", ["", "flurm "])
+def test_such_a_cluster_has_accounts_and_a_history(whose):
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    conf = "AccountingStorageEnforce=associations", "ClusterName=TROMSØ"
+    with Office(Cast("embedded", "sqlite", "flurm"), conf=conf, nodes=("n1",)) as office:
+        for each in ("account fisk", "user alice account=fisk"):
+            office.does(f"{whose}sacctmgr -i add {each} cluster=TROMSØ")
+        office.until(f"{whose}sbatch -M TROMSØ --wrap true", user="alice")
+        office.until(f"{whose}sacct -anPX -o cluster,account,state | grep -qx 'tromsØ|fisk|COMPLETED'")
+        assert "fisk|alice" in office.does(f"{whose}sshare -anP -o account,user")

@@ -42,7 +42,7 @@ def _by_id(cluster: Cluster) -> dict[int, Reservation]:
 
 
 def _told(cluster: Cluster, known: Reservation, previous_s: int) -> DbReservation:
-    here = cluster.settings.cluster_name.lower()
+    here = lowered(cluster.settings.cluster_name)
     rows = cluster.registry.associations.values() if known.users or known.accounts else ()
     named = tuple(map(lowered, known.users))
     payers = (

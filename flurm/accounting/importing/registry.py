@@ -33,7 +33,11 @@ def registry_of(source: Source, uid_of: Callable[[str], int | None]) -> r.Regist
             where = each.get("id") or 0, each["control_host"], each["control_port"], each["rpc_version"], each["flags"]
             last_id = max(one.id for one in its)
             site = r.Site(each["name"], *where, each["classification"], last_id, deleted=bool(each["deleted"]))
-            place = {"federation": each["federation"].lower(), "fed_id": each["fed_id"], "fed_state": each["fed_state"]}
+            place = {
+                "federation": lowered(each["federation"]),
+                "fed_id": each["fed_id"],
+                "fed_state": each["fed_state"],
+            }
             rows += [*its, site.with_(features=_words(each["features"]), **place)]
     for each in source.rows("acct_coord"):
         if not each["deleted"]:
@@ -66,7 +70,7 @@ def _of_all_clusters(source: Source) -> Iterator[r.Row]:
         if not each["deleted"]:
             yield r.Tres(f"{each['type']}/{each['name']}".rstrip("/"), each["id"])
     for each in source.rows("federation"):
-        yield r.Federation(each["name"].lower(), each["flags"] or 0, deleted=bool(each["deleted"]))
+        yield r.Federation(lowered(each["name"]), each["flags"] or 0, deleted=bool(each["deleted"]))
     for each in source.rows("acct"):
         _note_coordination(source, lowered(each["name"]), each, AccountFlag.USER_COORD)
         yield r.Account(lowered(each["name"]), each["description"], each["organization"], deleted=bool(each["deleted"]))

@@ -10,6 +10,7 @@ from flurm.accounting import tres
 from flurm.accounting.registry import limits
 from flurm.bridge.readable import make_readable
 from flurm.core.records.bits import bits_of
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import (
     Association,
     Federation,
@@ -84,7 +85,7 @@ def _readable(ask: Callable[[int, Any], Any], number: int, cond: Any) -> Any:
 
 def _member(told: wire.DbCluster, federation: str, known: Registry) -> Site:
     """One that is away keeps the address that it had."""
-    name = (told.name or "").lower()
+    name = lowered(told.name or "")
     before = known.sites.get(name, Site(name))
     where = (told.control_host or "", told.control_port) if told.control_port else (before.host, before.port)
     return Site(

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of, words
 from flurm.accounting.registry.qos import changed_flags
 from flurm.accounting.registry.shown import Shown
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import MOST_MEMBERS, Federation, Site
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
@@ -64,7 +65,7 @@ def remove(cond: wire.DbFederationCond, draft: Draft) -> wire.DbdLines:
 
 def place_asked_for(row: Site, record: wire.DbCluster, draft: Draft) -> dict[str, object]:
     """The values that a cluster gets of a record which adds or changes it."""
-    values = {} if record.fed_name is None else _place_in(record.fed_name.lower(), row, draft)
+    values = {} if record.fed_name is None else _place_in(lowered(record.fed_name), row, draft)
     if record.fed_state != NO_VAL:
         values["fed_state"] = int(record.fed_state)
     if record.fed_feature_list is not None:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from flurm.bridge.nodes.addresses import address_of
 from flurm.config.records import Config
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from protocol import messages as wire
@@ -18,12 +19,12 @@ __all__ = ["other_cluster", "with_the_way"]
 
 def other_cluster(named: str | None, cluster: Cluster) -> str | None:
     """The cluster that a request says it comes from, unless that is this one."""
-    return named if named and named.lower() != cluster.settings.cluster_name.lower() else None
+    return named if named and lowered(named) != lowered(cluster.settings.cluster_name) else None
 
 
 def with_the_way(told: wire.Allocation, job: Job, cluster: Cluster, config: Config) -> wire.Allocation:
     """The allocation, with the addresses of this controller and of the job's nodes. Names are looked up."""
-    name, own = cluster.settings.cluster_name.lower(), config.own_address or config.all_controllers[0]
+    name, own = lowered(cluster.settings.cluster_name), config.own_address or config.all_controllers[0]
     record = wire.DbCluster(
         name=name, control_host=own.host, control_port=own.port, rpc_version=NEWEST, dimensions=1, flags=0,
         plugin_id_select=SELECT_CONS_TRES, fed_state=0,

@@ -22,6 +22,7 @@ from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.partitions import partition_info
 from flurm.core.places.asks import TEXTS
 from flurm.core.policy.terms import terms_of
+from flurm.core.records.case import lowered
 from flurm.core.records.jobs import Job
 from flurm.core.records.scheduling import Payer
 from protocol import constants
@@ -142,7 +143,7 @@ class JobView:
         user = registry.user_with(uid) if cluster.accounting.is_named else None
         if user is None:
             return {}
-        found = {"default_account": user.default_accounts.get(cluster.settings.cluster_name.lower(), "")}
+        found = {"default_account": user.default_accounts.get(lowered(cluster.settings.cluster_name), "")}
         for his in terms_of(cluster, Payer(uid, user.name, record.account, None, partition), partition).lineage[:1]:
             names = {each.id: each.name for each in registry.qos.values() if not each.deleted}
             found["default_qos"] = names.get(registry.default_qos_of(his), "")

@@ -16,6 +16,7 @@ from flurm.client import texts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.config.accounting import accounting_of, daemon_addresses, keeper_of
+from flurm.core.records.case import lowered
 from flurm.net.persistent import Connection, TurnedDown, connect
 from flurm.net.rpc import Unreachable
 from protocol import messages as wire
@@ -82,7 +83,7 @@ def accounts(program: str, controller: Controller, newest: int = NEWEST) -> Iter
     """What goes wrong meanwhile, a ValueError for a word that was typed too, is raised as CommandError."""
     try:
         with _connected(program, controller, newest) as connection:
-            yield Accounts(connection, controller.config.cluster_name.lower())
+            yield Accounts(connection, lowered(controller.config.cluster_name))
     except Unreachable as error:
         controller.is_silent = keeper_of(controller.config) != "daemon"
         raise CommandError(f"{program}: error: {re.sub(r'.Errno -?[0-9]+. ', '', str(error)).strip()}") from error
@@ -95,7 +96,7 @@ def _connected(program: str, controller: Controller, newest: int) -> Connection:
     config = controller.config
     if keeper_of(config) != "nobody":
         try:
-            return connect(daemon_addresses(config), config.cluster_name.lower(), controller.signer, newest=newest)
+            return connect(daemon_addresses(config), lowered(config.cluster_name), controller.signer, newest=newest)
         except Unreachable as error:
             if accounting_of(config).is_named or not isinstance(error.__cause__, ConnectionResetError):
                 raise

@@ -39,7 +39,7 @@ def dump(words: list[str], asked: Accounts, slurm_user: str) -> None:
         ):
             raise ValueError(f"'{word}': expected one cluster, and perhaps file=PATH")
         given[key] = text
-    if not (cluster := given.get("cluster", "").lower()):
+    if not (cluster := lowered(given.get("cluster", ""))):
         raise ValueError("name the cluster to dump")
     kept, me = Kept(cluster, asked), texts.user_name(os.getuid())
     level = kept.users.get(lowered(me), wire.DbUser()).admin_level

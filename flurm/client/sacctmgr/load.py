@@ -20,6 +20,7 @@ from flurm.client.sacctmgr.kept import Kept, Where, places_of, where
 from flurm.client.sacctmgr.wishes import Wishes, changes, with_qos_of
 from flurm.client.text_files import text_of
 from flurm.core.outcome import AdminLevel
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import ROOT
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
@@ -70,7 +71,7 @@ def _cluster_of(lines: list[Line], given: dict[str, str]) -> str:
         raise ValueError(f"{f'line {tree[0].number}: ' if tree else ''}expected a line \"Cluster - 'NAME'\" first")
     if second := next((each for each in tree[1:] if each.title == "Cluster"), None):
         raise ValueError(f"line {second.number}: a file is of one cluster")
-    return given.get("cluster", tree[0].name).lower()
+    return lowered(given.get("cluster", tree[0].name))
 
 
 class _Loader:

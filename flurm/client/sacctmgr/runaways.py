@@ -15,6 +15,7 @@ from flurm.client.accounting.asking import Accounts
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.sacctmgr.books import Book, field, read
+from flurm.core.records.case import lowered
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType, ShowFlag
@@ -39,7 +40,7 @@ _UNENDED = Book(
     lambda asked: wire.DbJobCond(
         cluster_list=[asked.cluster], db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.RUNAWAY | JobCondFlag.NO_TRUNC
     ),
-    {"cluster": ("cluster_list", lambda text: text.lower().split(","))},
+    {"cluster": ("cluster_list", lambda text: lowered(text).split(","))},
     lambda _: _COLUMNS,
     "all",
 )

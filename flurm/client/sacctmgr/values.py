@@ -170,7 +170,7 @@ QOS = Kind(lambda t, asked: INFINITE if t == "-1" else asked.id_of("qos", t), la
 SOME_QOS = Kind(_qos, _qos_names)
 LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, _: LEVELS.get(value, "Not Set"))
 FEATURES = Kind(_signed, lambda names, _: ",".join(sorted(names or ())))
-MEMBERS = Kind(lambda text, asked: [DbCluster(name=each) for each in _signed(text.lower(), asked)], lambda *_: None)
+MEMBERS = Kind(lambda text, asked: [DbCluster(name=each) for each in _signed(lowered(text), asked)], lambda *_: None)
 FED_STATE = Kind(lambda text, _: named(text, STATES, "federation state"), lambda state, _: state_text(state))
 CLASS = Kind(
     lambda text, _: named(text.strip("*"), _CLASSES, "classification") | _CLASSIFIED * ("*" in text),

@@ -16,6 +16,7 @@ from flurm.client.errors import CommandError, Refused
 from flurm.client.steps import x11
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.voice import Voice
+from flurm.core.records.case import lowered
 from flurm.node.environment import compress_counts, expand_counts
 from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
@@ -57,7 +58,7 @@ def obtain(
     """
     inbox.catch(*ENDING)
     inbox.display = next((partial(x11.connect, job) for job in jobs if job.x11), None)
-    own = {"alloc_resp_port": inbox.port, "origin_cluster": controller.config.cluster_name.lower()}
+    own = {"alloc_resp_port": inbox.port, "origin_cluster": lowered(controller.config.cluster_name)}
     asked = [msgspec.structs.replace(job, environment=[], immediate=int(patience_s == 1), **own) for job in jobs]
     got = busy.insisting(
         partial(_ask_for, asked, controller),
@@ -103,13 +104,13 @@ def await_nodes(
 
 def look_up(job_id: int, controller: Controller) -> wire.Allocation:
     """What a running job has; `controller` is then that of the cluster where it runs. Raises Refused."""
-    asked = wire.AllocationInfoRequest(job_id, req_cluster=controller.config.cluster_name.lower())
+    asked = wire.AllocationInfoRequest(job_id, req_cluster=lowered(controller.config.cluster_name))
     return _follow(controller.fetch(wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, asked), controller)
 
 
 def parts_of(job_id: int, controller: Controller) -> list[wire.Allocation]:
     """What each part of a running job has, whichever is named; a plain job is one part. Raises Refused."""
-    asked = wire.AllocationInfoRequest(job_id, req_cluster=controller.config.cluster_name.lower())
+    asked = wire.AllocationInfoRequest(job_id, req_cluster=lowered(controller.config.cluster_name))
     try:
         return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
     except Refused as error:

@@ -16,6 +16,7 @@ import flurm.config.show_fields as f
 import flurm.config.values as v
 from flurm.config.numbers import whole_number
 from flurm.core.policy.tres import weights_in
+from flurm.core.records.case import lowered
 
 _NOTHING = ("", "none", "(null)")
 
@@ -225,7 +226,7 @@ _SCHEDULERS = {"sched/backfill": "flurm_sched_backfill", "sched/builtin": "flurm
 _CREDENTIALS = v.one_of("cred/munge", "cred/none", "cred/slurm", "auth/slurm")
 
 TEXT = Kind("text", str)
-NAME = Kind("name", str.lower, str.lower)
+NAME = Kind("name", lowered, lowered)
 U16, U32, U64 = _number(16), _number(32), _number(64)
 NAMES = Kind("names", v.strings)
 YES_NO = Kind("yes/no", yes_or_no, lambda text: int(yes_or_no(text)))

@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.config.errors import ConfigError
+from flurm.core.records.case import lowered
 
 MAX_INCLUDE_DEPTH = 16
 
@@ -115,7 +116,7 @@ class Lexer:
 
     def _watch_for_cluster_name(self, text: str) -> None:
         if name := _CLUSTER_NAME.match(text):
-            self._cluster_name = name[1].strip('"').lower()
+            self._cluster_name = lowered(name[1].strip('"'))
 
     def _fault(self, line: Line | None, path: str, text: str) -> None:
         if line is None:

@@ -12,6 +12,7 @@ from flurm.core.federation.post import federation_of, tie_of
 from flurm.core.federation.syncing import live_jobs
 from flurm.core.jobs import dependents, lifecycle
 from flurm.core.outcome import Outcome
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job
@@ -22,7 +23,7 @@ from flurm.core.records.ties import Member, Membership, Phase, bit, origin_of
 
 def membership(cluster: Cluster) -> Membership | None:
     """What the registry says; None where the cluster is in no federation."""
-    name = cluster.settings.cluster_name.lower()
+    name = lowered(cluster.settings.cluster_name)
     sites = {each.name: each for each in cluster.registry.federation_of(name) if each.fed_id}
     if name not in sites:
         return None

@@ -1,6 +1,7 @@
 """Which clusters a job may go to: sbatch(1), --clusters and --cluster-constraint."""
 
 from flurm.core.effects import Rejected
+from flurm.core.records.case import lowered
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.ties import Membership, bit
@@ -38,7 +39,7 @@ def _featured(federation: Membership, features: str | None) -> int:
     words = _words(features)
     is_negated = not words or words[0].startswith("!")
     wanted = {word.removeprefix("!") if is_negated else word for word in words}
-    has = {number: {name.lower() for name in each.features} & wanted for number, each in federation.members.items()}
+    has = {number: {lowered(name) for name in each.features} & wanted for number, each in federation.members.items()}
     if wanted.difference(*has.values()):
         return 0
     return sum(bit(number) for number, some in has.items() if bool(some) != is_negated)
@@ -49,4 +50,4 @@ def _is_all(names: str | None) -> bool:
 
 
 def _words(text: str | None) -> list[str]:
-    return [word for word in (text or "").lower().replace(" ", "").split(",") if word]
+    return [word for word in lowered(text or "").replace(" ", "").split(",") if word]

@@ -83,7 +83,7 @@ def _lacks_defaults(cluster: Cluster, spec: JobSpec) -> bool:
 
 def are_demanded(cluster: Cluster) -> bool:
     """Whether users need associations. They do not before a daemon has told who may run jobs."""
-    is_known = cluster.settings.cluster_name.lower() in cluster.registry.sites
+    is_known = lowered(cluster.settings.cluster_name) in cluster.registry.sites
     return is_known and "associations" in cluster.accounting.enforced
 
 

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice, product
 
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import JobSpec
@@ -95,7 +96,7 @@ def may_be_asked(cluster: Cluster, text: str | None) -> bool:
 
 def remote(cluster: Cluster) -> dict[str, int]:
     """What the cluster is allowed of those that several share (sacctmgr add resource)."""
-    here, found = cluster.settings.cluster_name.lower(), {}
+    here, found = lowered(cluster.settings.cluster_name), {}
     for name, row in sorted(cluster.registry.resources.items()):
         if not row.deleted and here in row.allowed and _ONE.fullmatch(f"{name}:{row.count}"):
             found[name] = row.allowed[here] if row.flags & _ABSOLUTE else row.count * row.allowed[here] // 100

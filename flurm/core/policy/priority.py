@@ -13,6 +13,7 @@ from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.outcome import Outcome
 from flurm.core.policy import tres
 from flurm.core.policy.terms import terms_of, totals_of
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
@@ -47,7 +48,7 @@ def next_in_line(cluster: Cluster, nice: int) -> tuple[Cluster, int]:
 
 def measured(cluster: Cluster, ranking: Ranking) -> Ranking:
     """The ranking with the wholes that factors are parts of, as the cluster has them now."""
-    here, partitions = cluster.settings.cluster_name.lower(), sorted(cluster.partitions.items())
+    here, partitions = lowered(cluster.settings.cluster_name), sorted(cluster.partitions.items())
     highest = (
         _highest(each for each in cluster.registry.associations.values() if each.cluster == here),
         max((each.priority_job_factor for _, each in partitions), default=0),

@@ -134,7 +134,7 @@ def _waived(terms: Terms, names: tuple[str, ...]) -> Terms:
 
 def _association(cluster: Cluster, payer: Payer) -> Association | None:
     """That of the user in the job's account or his default one: for the partition, else for all."""
-    registry, here = cluster.registry, cluster.settings.cluster_name.lower()
+    registry, here = cluster.registry, lowered(cluster.settings.cluster_name)
     named = registry.users.get(lowered(payer.user_name or ""))
     user = registry.user_with(payer.user_id) if named is None or named.deleted else named
     if user is None:

@@ -14,6 +14,7 @@ from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome
 from flurm.core.policy import tres
 from flurm.core.policy.terms import NO_DECAY, terms_of
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
@@ -92,7 +93,7 @@ def set_usage(cluster: Cluster, command: SetUsage) -> Outcome:
 def without_removed(cluster: Cluster, before: Registry, rows: Sequence[Row]) -> Cluster:
     """The bills once these rows have changed the registry. What is removed begins at nothing if it is added again;
     what an association has cost stays with the nearest account above it."""
-    here, bills, of_qos = cluster.settings.cluster_name.lower(), cluster.usage, cluster.qos_usage
+    here, bills, of_qos = lowered(cluster.settings.cluster_name), cluster.usage, cluster.qos_usage
     places = [row for row in rows if isinstance(row, Association) and row.cluster == here]
     kinds = [row for row in rows if isinstance(row, Qos)]
     for gone in _removed(before.associations, places):
@@ -124,6 +125,6 @@ def rolled_up(cluster: Cluster) -> dict[int, Bill]:
 
 
 def _lineages(cluster: Cluster) -> Iterator[tuple[int, list[int]]]:
-    registry, here = cluster.registry, cluster.settings.cluster_name.lower()
+    registry, here = cluster.registry, lowered(cluster.settings.cluster_name)
     rows = {row.id: row for row in registry.associations.values() if row.id in cluster.usage and row.cluster == here}
     return ((own, [each.id for each in registry.lineage(rows[own])]) for own in sorted(rows))

@@ -1,4 +1,4 @@
-"""How names of accounts, users, QOS, keys and remote licences are kept and compared."""
+"""How names of clusters, federations, accounts, users, QOS, keys and remote licences are kept and compared."""
 
 from string import ascii_lowercase, ascii_uppercase
 

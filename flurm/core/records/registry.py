@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from immutables import Map
 
+from flurm.core.records.case import lowered
 from flurm.core.records.record import Record
 
 ROOT = "root"
@@ -201,7 +202,7 @@ class Registry(Record, frozen=True):
 
     def federation_of(self, cluster: str) -> tuple[Site, ...]:
         """A cluster and its siblings; none where it is in no federation."""
-        own = self.sites.get(cluster.lower())
+        own = self.sites.get(lowered(cluster))
         return self.members_of(own.federation) if own is not None and own.federation and not own.deleted else ()
 
     def user_with(self, uid: int) -> User | None:

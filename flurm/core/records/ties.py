@@ -5,6 +5,7 @@ Clusters have numbers from 1 to 63. A set of them is an integer in which cluster
 
 from enum import IntEnum
 
+from flurm.core.records.case import lowered
 from flurm.core.records.record import Record
 
 ID_BITS = 26
@@ -79,7 +80,7 @@ class Membership(Record, frozen=True):
 
     def number_of(self, name: str) -> int | None:
         """That of a member."""
-        return next((number for number, each in self.members.items() if each.name == name.lower()), None)
+        return next((number for number, each in self.members.items() if each.name == lowered(name)), None)
 
     def names_in(self, clusters: int) -> str | None:
         """A set as clients show it."""

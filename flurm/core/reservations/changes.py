@@ -129,7 +129,7 @@ def _check_associations(cluster: Cluster, new: Reservation, was: Reservation) ->
     """Whoever is named anew has those that he needs. One who has lost his since is in the way of no change."""
     if not are_demanded(cluster) or not (needed := _payers(new) - _payers(was)):
         return
-    registry, here = cluster.registry, cluster.settings.cluster_name.lower()
+    registry, here = cluster.registry, lowered(cluster.settings.cluster_name)
     rows = (row for row in registry.associations.values() if row.cluster == here and not row.deleted)
     known = {(row.user, account) for row in rows for account in (row.account, None)}
     for name, account in needed:
@@ -177,7 +177,7 @@ def _exists(cluster: Cluster, wish: Wish, field: str, name: str) -> bool:
         case "users":
             return name in wish.uids
         case "accounts":
-            here = cluster.settings.cluster_name.lower()  # a copy of a daemon's registry has associations, no accounts
+            here = lowered(cluster.settings.cluster_name)  # a copy of a daemon's registry has associations, no accounts
             return not are_demanded(cluster) or cluster.registry.association(here, lowered(name)) is not None
         case "qos":
             return qos_named(cluster, name) is not None

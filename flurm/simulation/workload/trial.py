@@ -9,6 +9,7 @@ from flurm.bridge import configure
 from flurm.config.records import Config
 from flurm.core import machine
 from flurm.core.apply import apply
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import JobSpec
@@ -51,7 +52,10 @@ def _cluster(config: Config, trace: list[Past], uids: dict[str, int], shares: Ma
     command = configure.command(config, now_s=BEGIN_S, keep_changes=False)
     nodes = tuple(each.with_(state=each.state or NodeState.IDLE) for each in command.nodes)
     command = command.with_(nodes=nodes, accounting=command.accounting.with_(keeper="controllers", enforced=()))
-    cluster, here = apply(Cluster(machine_version=machine.supported()[1]), command).cluster, config.cluster_name.lower()
+    cluster, here = (
+        apply(Cluster(machine_version=machine.supported()[1]), command).cluster,
+        lowered(config.cluster_name),
+    )
     places = {(each.account, user) for each in trace for user in (each.user, "")} - {(ROOT, "")}
     rows: list[Row] = [User(name, uid) for name, uid in uids.items()]
     for number, (account, user) in enumerate(sorted(places), 3):

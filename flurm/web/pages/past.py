@@ -12,6 +12,7 @@ from flurm.bridge.task_lists import ranges, task_ids
 from flurm.config.accounting import daemon_addresses, keeper_of
 from flurm.core.jobs.targets import MOST_TASKS, Target, parse_tasks
 from flurm.core.records.bits import as_mask
+from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job, JobSpec, Script
@@ -83,7 +84,7 @@ def _asked(asker: Asker, flags: JobCondFlag, **wanted: Any) -> list[DbJob]:
     if keeper_of(env.config) == "nobody":
         return []
     name, signer = (
-        env.config.cluster_name.lower(),
+        lowered(env.config.cluster_name),
         msgspec.structs.replace(env.authority.signer, uid=asker.uid, gid=asker.gid),
     )
     try:
