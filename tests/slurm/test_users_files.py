@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from actors.net.agent_sruns import AT_ONCE_S
 from tests.slurm.flurm_cluster import spawn, start_flurm
 from tests.slurm.real_slurmd import await_job, await_node, await_text, submit
 from tests.slurm.sandbox import Sandbox
@@ -71,10 +72,10 @@ def test_whoever_has_the_number_of_a_lost_jobs_session_by_now_is_not_killed_for_
 
 @thorough_only
 def test_an_allocation_for_which_nobody_waits_any_more_is_given_back(sandbox: Sandbox) -> None:
-    job = submit(sandbox, "--exclusive", "sleep 5")
+    job = submit(sandbox, "--exclusive", "sleep 300")
     await_job(sandbox, job, "RUNNING")
-    assert (
-        "PENDING" in sandbox.run("timeout -s KILL 1 salloc -J left sleep 300; squeue -h -n left -o %T", "alice").stdout
-    )
+    left = "salloc -J left sleep 300 2> told & until grep -sq queued told; do sleep 0.1; done; kill -KILL $!; wait"
+    assert "PENDING" in sandbox.run(f"{left}; squeue -h -n left -o %T", "alice").stdout
+    sandbox.run(f"sleep {AT_ONCE_S + 1}; scancel {job}")
     give_back = "until squeue -h -t all -n left -o %T | grep CANCELLED; do sleep 0.2; done"
     assert sandbox.run(f"timeout 15 sh -c '{give_back}'", "alice").exit == 0

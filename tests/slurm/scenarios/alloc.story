@@ -2,17 +2,25 @@
 nodes flurmd slurmd
 
 ## srun_from_nothing
+file alice interrupted.sh
+    timeout -s INT 50 "$@" > said 2>&1 &
+    until grep -sq queued said || ! kill -0 $! 2> /dev/null; do sleep 0.1; done
+    kill -INT $! 2> /dev/null; wait; grep -v 'revoked\|Force\|aborted' said | sort
 alice: srun hostname
 alice: srun -w n[1-2] -l sh -c 'echo $SLURMD_NODENAME $SLURM_JOB_NUM_NODES' | sort
 until idle in alice: squeue -h | grep . || echo idle
 alice: srun -n 1 sh -c 'exit 3'
 alice: srun -p no-such-partition true
-@22.05 alice: timeout -s INT 2 srun -N 9 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
-@24.11 alice: timeout -s INT 2 srun -N 9 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@22.05 alice: bash interrupted.sh srun -N 9 true
+@24.11 alice: bash interrupted.sh srun -N 9 true
 alice: srun -n 1 -w n1 -J named sh -c 'squeue -h -o "%j|%T|%N|%C" -j $SLURM_JOB_ID'
 alice: srun -Q -n 1 sh -c 'scontrol show job $SLURM_JOB_ID | grep -oE "(BatchFlag|Requeue|JobState|Command|WorkDir)=[^ ]*"'
 
 ## salloc
+file alice interrupted.sh
+    timeout -s INT 50 "$@" > said 2>&1 &
+    until grep -sq queued said || ! kill -0 $! 2> /dev/null; do sleep 0.1; done
+    kill -INT $! 2> /dev/null; wait; grep -v 'revoked\|Force\|aborted' said | sort
 alice: salloc -n 1 sh -c 'srun hostname; echo in $SLURM_JOB_NUM_NODES $SLURM_JOB_NODELIST $SLURM_NTASKS' 2>&1 | grep -v revoked
 alice: salloc -N 2 -J two sh -c 'squeue -h -o "%j|%T|%N|%C" -j $SLURM_JOB_ID; exit 5' 2> log; echo $?; grep -v revoked log
 A = alice: salloc --no-shell -n 1 -w n3 2>&1 | sed 's/Granted/granted/'
@@ -20,17 +28,21 @@ alice: squeue -h -o "%T|%N" -j $A
 alice: srun --jobid=$A hostname
 alice: scancel $A
 wait $A CANCELLED
-@22.05 alice: timeout -s INT 5 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
-@24.11 alice: timeout -s INT 5 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@22.05 alice: bash interrupted.sh salloc -n 99 true
+@24.11 alice: bash interrupted.sh salloc -n 99 true
 
 ## who_waits_is_told
-A = alice: sbatch -N 4 --exclusive --wrap 'sleep 3'
+file alice interrupted.sh
+    timeout -s INT 50 "$@" > said 2>&1 &
+    until grep -sq queued said || ! kill -0 $! 2> /dev/null; do sleep 0.1; done
+    kill -INT $! 2> /dev/null; wait; grep -v 'revoked\|Force\|aborted' said | sort
+A = alice: sbatch -N 4 --exclusive --wrap 'until grep -sq queued told; do sleep 0.1; done'
 wait $A RUNNING
-alice: srun -w n1 sh -c 'echo ran on $SLURMD_NODENAME'
+alice: srun -w n1 sh -c 'echo ran on $SLURMD_NODENAME' 2> told && cat told >&2
 A = alice: sbatch -N 4 --exclusive --wrap 'sleep 60'
 wait $A RUNNING
 alice: srun --immediate -w n1 true
-alice: timeout -s INT 2 salloc -w n1 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+alice: bash interrupted.sh salloc -w n1 true
 alice: squeue -h -t PD -o %i
 
 ## ends_from_outside
