@@ -13,7 +13,8 @@ from flurm.api.errors import Error, Unreachable, asking
 from flurm.api.executor import Executor
 from flurm.api.handle import Job, submitted
 from flurm.api.names import Named, number_of, several
-from flurm.api.options import Command, Value, described
+from flurm.api.numbers import whole
+from flurm.api.options import Command, Value, check_env, described
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.bridge import states
 from flurm.client import busy, following, jobs
@@ -55,6 +56,7 @@ class Cluster:
         `cpus` are those of each task; `mem` is MiB, or as in "8G". `env` adds to this program's variables. It starts
         `after` these jobs have completed. Further options are sbatch's: `time="2:00:00"`, `array=range(10)`.
         """
+        check_env(env)
         controller = connected(self.config)
         options |= {"cpus": cpus, "mem": mem, "gpus": gpus, "name": name}
         job = described(command, options, {**controller.variables, **(env or {})}, controller, after)
@@ -75,16 +77,17 @@ class Cluster:
         partition: str | Iterable[str] | None = None,
     ) -> list[JobInfo]:
         """Everybody's jobs that are not over, by number; with `state`, those in such a state, "all" for any."""
-        is_wanted, controller = _in_state(state), connected(self.config)
-        names = None if name is None else {name} if isinstance(name, str) else set(name)
-        partitions = None if partition is None else set(_words(partition))
+        is_wanted, uid = _in_state(state), None if user is None else _uid(user)
+        names = None if name is None else {name} if isinstance(name, str) else set(_words("name", name))
+        partitions = None if partition is None else set(_words("partition", partition))
+        controller = connected(self.config)
         with asking(controller):
-            records = following.all_of(controller, None if user is None else _uid(user))
+            records = following.all_of(controller, uid)
         found = (
             info
             for job in records
             if is_wanted(job) and (names is None or job.name in names)
-            if partitions is None or partitions.intersection(_words(job.partition or ""))
+            if partitions is None or partitions.intersection((job.partition or "").split(","))
             for info in job_infos(job)
         )
         return sorted(found, key=lambda info: (info.id, info.task_id or 0))
@@ -133,19 +136,24 @@ class Cluster:
 
 def _uid(user: str | int) -> int:
     try:
-        return user if isinstance(user, int) else pwd.getpwnam(user).pw_uid
+        return pwd.getpwnam(user).pw_uid if isinstance(user, str) else whole("user", user, 0)
+    except TypeError:
+        raise TypeError(f"user={user!r}: expected the name or the number of one user") from None
     except KeyError:
         raise ValueError(f"there is no user {user!r}") from None
 
 
-def _words(some: str | Iterable[str]) -> Iterable[str]:
-    return some.split(",") if isinstance(some, str) else some
+def _words(keyword: str, some: str | Iterable[str]) -> list[str]:
+    words = some.split(",") if isinstance(some, str) else list(several(some))
+    if not all(isinstance(word, str) for word in words):
+        raise TypeError(f"{keyword}={some!r}: expected a text or a list of texts")
+    return words
 
 
 def _in_state(state: str | Iterable[str] | None) -> Callable[[wire.JobInfo], bool]:
     if state is None:
         return lambda job: not jobs.is_over(job)
-    words = [word.upper() for word in _words(state)]
+    words = [word.upper() for word in _words("state", state)]
     if "ALL" in words:
         return lambda job: True
     wanted = set()

@@ -25,7 +25,7 @@ from flurm.api.errors import asking
 from flurm.api.handle import Job, submitted
 from flurm.api.names import Named, several
 from flurm.api.numbers import check_timeout, whole
-from flurm.api.options import Value, described
+from flurm.api.options import Value, check_env, described
 from flurm.calls import pickling, worker
 from flurm.client.nodes import load_nodes
 from flurm.config import Config
@@ -79,6 +79,7 @@ class Executor(concurrent.futures.Executor):
         max_workers = None if max_workers is None else whole("max_workers", max_workers, 1)
         retries = RETRIES if retries is None else whole("retries", retries, 0)
         _check(max_workers, cluster, options, is_one_job)
+        check_env(env)
         self._pid = os.getpid()
         controller = connected(cluster.config if cluster else None)
         if "job_name" not in options:

@@ -24,7 +24,7 @@ from flurm.client.sbatch.request import Script
 from flurm.config.errors import nearest
 from protocol.messages import JobDescription
 
-__all__ = ["Command", "Value", "described", "given"]
+__all__ = ["Command", "Value", "check_env", "described", "given"]
 
 Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 """A line for the shell, or a script that begins with `#!`; the path of a script; a program and its arguments."""
@@ -75,6 +75,12 @@ def described(
     if sys.getfilesystemencoding() != "utf-8":
         _put_bytes_of_the_system(job)
     return job
+
+
+def check_env(env: object) -> None:
+    """Raises TypeError, without the value: it may hold secrets."""
+    if env and not hasattr(env, "keys"):
+        raise TypeError(f"env: expected a mapping such as {{'A': '1'}}, not {type(env).__name__}")
 
 
 def given(options: Mapping[str, Value]) -> Given:

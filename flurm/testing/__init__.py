@@ -64,6 +64,10 @@ def started(**shape: Unpack[Shape]) -> Iterator[Path]:
         raise TypeError(f"a cluster has no {', '.join(sorted(unknown))}; it has {', '.join(USUAL)}")
     whole_shape = {**USUAL, **{name: value for name, value in shape.items() if value is not None}}
     whole_shape |= {name: whole(name, whole_shape[name], 0) for name in ("nodes", "cpus", "gpus")}
+    if not isinstance(mem := whole_shape["mem"], str):
+        whole_shape["mem"] = whole("mem", mem, 0)
+    if not isinstance(toml := whole_shape["toml"], str):
+        raise TypeError(f"toml={toml!r}: expected the lines below [flurm] as one text")
     argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(whole_shape)]
     pid = os.getpid()
     with subprocess.Popen(

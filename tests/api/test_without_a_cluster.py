@@ -282,3 +282,23 @@ def test_a_word_of_a_command_may_be_a_real_number_that_is_no_float():
 def test_a_cluster_is_named_by_a_file():
     with pytest.raises(flurm.Unreachable, match="ctl:6817: expected a slurm"):
         flurm.Cluster("ctl:6817").nodes()
+
+
+@pytest.mark.parametrize(
+    ("keyword", "value"),
+    [("user", ["alice"]), ("user", b"alice"), ("name", 7), ("name", [7]), ("partition", b"a"), ("state", [None])],
+)
+def test_a_filter_of_the_wrong_type_is_named(keyword, value, tmp_path):
+    with pytest.raises(TypeError, match=f"^{keyword}=.*: expected "):
+        flurm.Cluster(tmp_path / "none.toml").jobs(**{keyword: value})
+
+
+def test_variables_that_are_no_mapping_are_named(tmp_path):
+    with pytest.raises(TypeError, match=r"^env: expected a mapping"):
+        flurm.Cluster(tmp_path / "none.toml").submit("true", env=["A=1"])
+
+
+@pytest.mark.parametrize(("keyword", "value"), [("toml", Path("x.toml")), ("toml", {"a": 1}), ("mem", b"1G")])
+def test_a_shape_of_the_wrong_type_is_named(keyword, value):
+    with pytest.raises(TypeError, match=f"^{keyword}=.*: expected "), flurm.testing.cluster(**{keyword: value}):
+        pass
