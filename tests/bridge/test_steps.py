@@ -396,3 +396,15 @@ def test_a_step_may_exclude_a_node_outside_its_job():
 def test_the_newest_srun_may_exclude_what_is_no_node():
     _, reply = asked(plain(exc_nodes="n9"), *a_job_of_two_nodes(), version=Version.V26_05)
     assert isinstance(reply, StepCreated)
+
+
+def test_srun_joins_a_heterogeneous_job_only_by_its_first_part():
+    world = World()
+    parts = world.submit(), world.submit()
+    world.schedule()
+    cluster = world.cluster
+    for each in parts:
+        cluster = cluster.with_(jobs=cluster.jobs.set(each, world.job(each).with_(parts=parts)))
+    kind = MessageType.REQUEST_HET_JOB_ALLOC_INFO
+    first, second = (ask(kind, wire.AllocationInfoRequest(each), context(cluster)) for each in parts)
+    assert (len(first[1].msg), second) == (2, number(Errno.ESLURM_NOT_HET_JOB_LEADER))

@@ -190,11 +190,13 @@ def allocation_info(request: wire.AllocationInfoRequest, context: Context) -> An
 
 
 def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -> Answer:
-    """REQUEST_HET_JOB_ALLOC_INFO: the same, as a list with all parts."""
+    """REQUEST_HET_JOB_ALLOC_INFO: the same, as a list with all parts, of which the first is to be named."""
     job = _job_seen(context, _joined(request, context.cluster))
     refusal = _no_allocation(job)
     if job is None or refusal is not None:
         return refusal or _NO_SUCH_JOB
+    if job.id in job.parts[1:]:
+        return number(Errno.ESLURM_NOT_HET_JOB_LEADER)
     parts = [_allocation(each, request, context) for each in context.cluster.parts_of(job)]
     return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(parts)
 

@@ -114,7 +114,7 @@ def parts_of(job_id: int, controller: Controller) -> list[wire.Allocation]:
     try:
         return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
     except Refused as error:
-        if error.number != Errno.ESLURM_NOT_HET_JOB_LEADER:  # slurmctld wants to be asked for the first
+        if error.number != Errno.ESLURM_NOT_HET_JOB_LEADER:  # a controller wants to be asked for the first
             raise
     asked.job_id = federation.job(job_id, controller, ShowFlag.ALL)[0].het_job_id
     return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
