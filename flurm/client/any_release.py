@@ -25,6 +25,7 @@ from protocol.auth import JwtSigner
 from protocol.constants import NO_VAL, NO_VAL16, NOBODY, JobShared, MessageType, PartitionFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
+from protocol.hostlist import HostlistError, expand, fold_sorted
 from protocol.messages import (
     BuildInfoResponse,
     DbCluster,
@@ -138,6 +139,7 @@ class AnyRelease(Controller):
     ) -> Record:
         """Where a credential is refused, the error's message says which."""
         spoken, self._away = max(version, self.version or VERSION, _first_for(record)), set()
+        record = self._with_nodes_once(record)
         try:
             answer = super().ask(msg_type, _as_of(spoken, record), address=address, version=spoken)
         except Refused as error:
@@ -160,6 +162,17 @@ class AnyRelease(Controller):
             raise
         self.version = self.version or (spoken if spoken in SPOKEN else None)
         return _as_in_22_05(answer)
+
+    def _with_nodes_once(self, record: Record | None) -> Record | None:
+        """slurmctld 22.05 gives a new job as many nodes as its list has names: three for `-w n3,n1,n3`."""
+        if isinstance(record, JobDescriptionList):
+            return JobDescriptionList([cast(JobDescription, self._with_nodes_once(job)) for job in record.job_req_list])
+        if isinstance(record, JobDescription) and record.req_nodes and not record.job_id_str:
+            with contextlib.suppress(HostlistError):  # the controller refuses it
+                names = expand(record.req_nodes)
+                if len(set(names)) < len(names) and self._understood((Version.V23_11, VERSION)) == VERSION:
+                    return msgspec.structs.replace(record, req_nodes=fold_sorted(set(names)))
+        return record
 
     def _has_moved(self) -> bool:
         """Whether another controller of a remote cluster has registered meanwhile; then that one is asked."""

@@ -27,12 +27,14 @@ from protocol.errno import Errno
 from protocol.messages import (
     Allocation,
     JobDescription,
+    JobDescriptionList,
     ReturnCode,
     ReturnCodeText,
     StepCreateRequest,
     StepCreateResponse,
     SubmitResponse,
 )
+from protocol.versions import Version
 from tests.node_daemon.controller import FakeController
 
 SIGNER = Signer(MungeKey(bytes(64)), os.getuid(), os.getgid())
@@ -235,3 +237,14 @@ def test_an_answer_that_is_late_is_not_told_as_a_failure_to_connect():
     assert refusal.value.unreachable
     with pytest.raises(Refused, match="connect failure"):
         asking.ask(MessageType.REQUEST_PING)
+
+
+@pytest.mark.parametrize(("newest", "named"), [(Version.V22_05, "n[1,3]"), (Version.V24_11, "n[3,1,3]")])
+def test_slurmctld_22_05_is_asked_for_each_node_once(monkeypatch, newest, named):
+    monkeypatch.setattr(AnyRelease, "_understood", lambda _, versions: next(v for v in versions if v <= newest))
+    monkeypatch.setattr(Controller, "ask", lambda _, kind, record, **__: record)
+    controller = AnyRelease(Controller([], SIGNER))
+    job = JobDescription(req_nodes="n[3,1,3]")
+    alone = controller.ask(MessageType.REQUEST_RESOURCE_ALLOCATION, job)
+    (part,) = controller.ask(MessageType.REQUEST_HET_JOB_ALLOCATION, JobDescriptionList([job])).job_req_list
+    assert (alone.req_nodes, part.req_nodes, job.req_nodes) == (named, named, "n[3,1,3]")
