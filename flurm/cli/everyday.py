@@ -18,8 +18,9 @@ from flurm.client.connection import Controller, configured
 from flurm.client.errors import CommandError, NotSetUp, Refused
 from flurm.client.main import run
 from flurm.client.options import Given, UsageError, flag, parse, takes
+from protocol.messages import JobDescription
 
-__all__ = ["PASSES_ON", "as_slurms", "cluster", "config_among", "say", "submitted", "wants_parsable"]
+__all__ = ["PASSES_ON", "as_slurms", "cluster", "config_among", "described", "say", "submitted", "wants_parsable"]
 
 PASSES_ON = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 """For commands that take the options of one of Slurm's."""
@@ -66,8 +67,8 @@ def say(text: str) -> None:
     click.echo(f"flurm: {text}", err=True)
 
 
-def submitted(words: Sequence[str], controller: Controller, *, may_be_array: bool) -> int:
-    """The id of a new batch job: options, then its command. A command of one word is a line for the shell."""
+def described(words: Sequence[str], controller: Controller, *, may_be_array: bool) -> JobDescription:
+    """A batch job: options, then its command. A command of one word is a line for the shell."""
     given, command = _parsed(words)
     if "wait" in dict(given):  # else it would be short for --wait-all-nodes, and take the command for its value
         raise click.UsageError("--wait is for `flurm sbatch`; `flurm run` and `flurm wait` wait for a job")
@@ -83,6 +84,11 @@ def submitted(words: Sequence[str], controller: Controller, *, may_be_array: boo
         say(f"the #SBATCH lines of {path} do not count here: `flurm sbatch {path}` goes by them")
     if command[1:] and " " in command[0] and not os.path.exists(command[0]):  # noqa: PTH110 it may be too long
         say(f"{command[0]!r} is taken for a program's name, since words follow it: options go before it")
+    return job
+
+
+def submitted(job: JobDescription, controller: Controller) -> int:
+    """Its id."""
     job_id, said = submitting.submit(job, controller, say)
     for each in said:
         say(each)

@@ -27,9 +27,11 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     from it or from a pipe: give it --input FILE, or use `flurm srun`.
     """
     with everyday.cluster(everyday.config_among(words, config_path)) as controller:
-        name = str(everyday.submitted(words, controller, may_be_array=False))
+        coming = everyday.described(words, controller, may_be_array=False)
+        output = following.Output(controller, coming)
+        name = str(everyday.submitted(coming, controller))
         try:
-            job = following.show_output(name, controller, everyday.say, follows=True)
+            job = following.show_output(name, controller, everyday.say, follows=True, output=output)
         except following.Removed as error:
             everyday.say(str(error))
             job = error.job

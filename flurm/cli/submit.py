@@ -20,6 +20,6 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
     Takes sbatch's other options about a job too.
     """
     with everyday.cluster(everyday.config_among(words, config_path)) as controller:
-        job_id = everyday.submitted(words, controller, may_be_array=True)
+        job_id = everyday.submitted(everyday.described(words, controller, may_be_array=True), controller)
     click.echo(job_id if parsable or everyday.wants_parsable(words) else f"Submitted job {job_id}")
     return 0

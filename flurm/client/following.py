@@ -15,6 +15,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -30,7 +31,7 @@ from flurm.client.struck_out import Roll
 from flurm.core.records.enums import Reason
 from flurm.node.outputs import PIECE
 from protocol import messages as wire
-from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
+from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, OpenMode, ShowFlag
 from protocol.errno import Errno
 from protocol.job_output import OutputPiece
 
@@ -60,7 +61,7 @@ STREAMS = ("stdout", "stderr")
 
 
 class Removed(CommandError):
-    """A job's node says that the file of its output is not there, as when the job has cleaned its directory."""
+    """The file of a job's output is not there, as when the job has cleaned its directory, or never began."""
 
     def __init__(self, text: str, job: wire.JobInfo) -> None:
         super().__init__(text)
@@ -137,9 +138,11 @@ def unopened(job: wire.JobInfo) -> str:
     return f"its script has not run: {job.batch_host} could not {' or '.join(files)}"
 
 
-def show_output(name: str, controller: Controller, say: Callable[[str], None], *, follows: bool) -> wire.JobInfo:
+def show_output(
+    name: str, controller: Controller, say: Callable[[str], None], *, follows: bool, output: Output | None = None
+) -> wire.JobInfo:
     """Write what a job has written, or all until it is over; the job as it was last. Raises Refused, CommandError."""
-    output, said, began_s = Output(controller), "", time.monotonic()
+    output, said, began_s = output or Output(controller), "", time.monotonic()
     for waited in _looks([name], controller, say) if follows else [{name: known_of(name, controller)}]:
         job = one_with_a_script(name, waited[name])
         is_last = jobs.is_over(job) or not follows
@@ -199,15 +202,23 @@ def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
 
 class Output:
     """The files of a job, and how far each was read. A job that is run again is read from its beginning, and so is a
-    file that was cut off, as `echo > /dev/stderr` does."""
+    file that was cut off, as `echo > /dev/stderr` does.
 
-    def __init__(self, controller: Controller) -> None:
+    Where a `coming` job, which is yet to be submitted, appends to its files, what they hold here now is left out, and
+    so is in each run what was read in those before.
+    """
+
+    def __init__(self, controller: Controller, coming: wire.JobDescription | None = None) -> None:
         self._controller = controller
         self._run: int | None = None
         self._read = dict.fromkeys(STREAMS, (0, b""))
         """Where the last bytes that were read begin, and these."""
         self._node_gives = False
         self._nodes = Nodes(controller, [])
+        usual = OpenMode.APPEND if coming and controller.config.job_file_append else OpenMode.TRUNCATE
+        self._appends = coming is not None and (coming.open_mode or usual) == OpenMode.APPEND
+        self._held = _ends_of_files(coming) if coming and self._appends else {}
+        """As `_read`, of what was there before this run."""
 
     def news(self, job: wire.JobInfo, stream: str, *, must: bool) -> Iterator[bytes]:
         """What is new of a stream that has a file of its own.
@@ -225,8 +236,13 @@ class Output:
         if why := unopened(job):
             raise CommandError(f"job {jobs.job_id_text(job)}: {why}")
         if self._run != job.restart_cnt:
+            self._held = self._read | self._held if self._appends else {}
             self._run, self._read = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
             self._nodes = Nodes(self._sibling(job) or self._controller, [job.batch_host])
+        if stream in self._held:
+            if not self._piece(job, stream, 0, must)[0]:  # flurmd gives nothing of an old file while the job begins
+                return
+            self._read[stream] = self._held.pop(stream)
         while True:
             offset, last = self._read[stream]
             piece, is_sure = self._piece(job, stream, offset, must)
@@ -261,8 +277,24 @@ class Output:
             if must or is_secret:
                 said = answer if number == error.errno else _NEVER.get(number, answer)
                 text = f"{path} cannot be had from {node} ({said}), nor here ({error.strerror})"
+                if jobs.base(job) == JobState.CANCELLED and error.errno == errno.ENOENT and number in _MAY_HAVE_NONE:
+                    why = f"job {jobs.job_id_text(job)} was cancelled, perhaps before its script began"
+                    text = f"no output is found at {path}" if number in _NOT_YET else text
+                    raise Removed(f"{why}: {text}", job) from error
                 raise (Removed(text, job) if number == errno.ENOENT else CommandError(text)) from error
         return b"", False
+
+
+def _ends_of_files(coming: wire.JobDescription) -> dict[str, tuple[int, bytes]]:
+    """By stream, where the last bytes of its file begin, and these. A name with the job's id or node finds none."""
+    job = wire.JobInfo(user_id=coming.user_id, name=coming.name, work_dir=coming.work_dir, array_task_id=NO_VAL)
+    ends = {}
+    for stream, pattern in zip(STREAMS, (coming.std_out, coming.std_err), strict=True):
+        with suppress(OSError):
+            if pattern and (path := file_of(job, pattern, None)).is_file():
+                with path.open("rb") as file:
+                    ends[stream] = file.seek(max(0, path.stat().st_size - OVERLAP)), file.read(OVERLAP)
+    return ends
 
 
 def _show_or_explain(name: str, controller: Controller, say: Callable[[str], None], follows: bool) -> None:
@@ -366,6 +398,8 @@ _STUCK = (
 _ENDS_IN_THE_QUEUE: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "has missed its deadline"}
 _NOT_YET = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)
 """What flurmd says before a job has begun to write."""
+_MAY_HAVE_NONE = (*_NOT_YET, errno.ENOTDIR)
+"""The same, or what slurmd always says."""
 _NEVER: dict[int, str] = {
     errno.ENOTDIR: "Slurm's slurmd gives no output",
     Errno.ESLURM_USER_ID_MISSING: "the job is another user's",

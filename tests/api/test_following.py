@@ -167,3 +167,27 @@ def test_a_job_that_has_ended_in_the_queue_tells_so_and_where_its_last_output_is
 def test_python_does_not_call_a_death_by_signal_a_failed_launch(status, reason):
     ended = replace(RUNS, job_state=JobState.FAILED, state_reason=JobReason.FAIL_LAUNCH, exit_code=status)
     assert next(job_infos(ended)).reason == reason
+
+
+@pytest.mark.parametrize("number", [errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID, errno.ENOTDIR])
+def test_a_job_that_was_cancelled_in_its_prolog_tells_why_it_may_have_no_file(answering, monkeypatch, tmp_path, number):
+    monkeypatch.setattr(following.Nodes, "ask", lambda *_: Refused(number))
+    ended = replace(RUNS, job_state=JobState.CANCELLED, work_dir=str(tmp_path))
+    with pytest.raises(following.Removed, match=r"^job 7 was cancelled, perhaps before its script began: .*slurm-7"):
+        following.show_outputs("7", answering(ended), print, follows=False)
+
+
+def test_of_a_file_that_is_appended_to_each_line_of_the_job_is_given_once(answering, monkeypatch, tmp_path):
+    def news(on_the_node, run):
+        def ask(nodes, node, kind, asked):
+            return wire.ForwardData(data=on_the_node[following.OutputPiece.at(asked.address).offset :])
+
+        monkeypatch.setattr(following.Nodes, "ask", ask)
+        return b"".join(output.news(replace(RUNS, restart_cnt=run, **files), "stdout", must=False))
+
+    controller, files = answering(), {"work_dir": str(tmp_path), "std_out": "out"}
+    controller.config = replace(controller.config, job_file_append=True)
+    (tmp_path / "out").write_bytes(old := b"old\n" * 100)
+    output = following.Output(controller, wire.JobDescription(**files))
+    looks = (b"", 0), (old + b"a", 0), (b"", 1), (old + b"ab", 1), (b"another disk", 2)
+    assert [news(*each) for each in looks] == [b"", b"a", b"", b"b", b"another disk"]

@@ -170,3 +170,10 @@ def test_our_commands_on_nodes_with_slurms_slurmd(release):
         assert cluster.sandbox.run(
             f"export FLURM_CONF=/mnt/cluster/flurm.toml PATH={PROGRAMS}:$PATH; {script}"
         ) == Outcome("batch\n0: sent\n1: sent\nearly\n0: 0\n1: 1\n1: 2\n0: 0\n1: 1\n", "", 0)
+
+
+@thorough_only
+def test_run_does_not_replay_what_a_file_held_before(site):
+    run = "flurm run -o kept.out -e %x.err -J kept --open-mode append 'sleep 0.5; echo out; echo err >&2'"
+    assert site.tries(f"seq 999 > kept.out; {run}; {run}") == Outcome("out\n" * 2, "err\n" * 2, 0)
+    assert site.does("for _ in 1 2; do flurm run -o kept.out echo same; done") == "same\n" * 2
