@@ -314,3 +314,16 @@ def test_cpus_among_the_resources_of_a_task_are_asked_for(served):
 def test_amounts_per_gpu_without_a_gpu_get_a_warning(served, key):
     answer = served.door().ask("POST", f"{SLURM}/job/submit", submission(hold=True, **{key: "gres/gpu:2"}))
     assert [each["source"] for each in answer.json["warnings"]] == [key]
+
+
+@pytest.mark.parametrize("key", ["tasks_per_node", "cpus_per_task", "distribution_plane_size"])
+def test_a_count_of_zero_is_not_told_to_srun_which_would_refuse_it(key):
+    job = completed(DESCRIPTION.read({key: 0, "environment": ["A=1"]}, scene()))
+    assert job.environment == ["A=1"]
+
+
+@pytest.mark.parametrize("zero", [0, "0", {"set": True}], ids=str)
+def test_a_new_job_with_a_time_limit_of_zero_gets_the_usual_one_and_a_warning(served, zero):
+    answer = served.door().ask("POST", f"{SLURM}/job/submit", submission(hold=True, time_limit=zero)).json
+    assert served.job(answer["job_id"])["time_limit"] == served.job(served.submit(hold=True))["time_limit"]
+    assert [each["source"] for each in answer["warnings"]] == ["time_limit"]

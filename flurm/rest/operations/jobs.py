@@ -114,6 +114,9 @@ def _parts(call: Call, key: str) -> list[wire.JobDescription]:
     for each in parts or [job]:
         if each.clusters and not {call.config.cluster_name, "all"} & {*each.clusters.split(",")}:
             call.scene.warn(f"outside a federation the job runs on {call.config.cluster_name} all the same", "clusters")
+        if each.time_limit == 0:  # the job would be ended as it starts
+            each.time_limit = NO_VAL
+            call.scene.warn("'time_limit' of 0 counts as not set; -1 asks for no limit", "time_limit")
         asked = each.tres_per_job, each.tres_per_node, each.tres_per_socket, each.tres_per_task
         if not any("gres" in (text or "") for text in asked) and each.ntasks_per_tres in (0, NO_VAL16):
             for key, text in (("cpus_per_tres", each.cpus_per_tres), ("memory_per_tres", each.mem_per_tres)):

@@ -342,7 +342,7 @@ def completed(job: JobDescription) -> JobDescription:
         "SLURM_DIST_PLANESIZE": (job.plane_size, c.NO_VAL16),
     }
     for name, (value, unset) in told.items():
-        if value != unset:
+        if value not in (unset, 0):  # srun refuses a count of 0, which to the controller is none
             _tell(job, name, value)
     return job
 
