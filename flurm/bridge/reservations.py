@@ -59,7 +59,7 @@ def update(record: wire.ReservationUpdate, context: Context, *, is_new: bool = F
     """REQUEST_UPDATE_RESERVATION."""
     if context.cluster.machine_version < 2:
         return Rejected(Refusal.NOT_SUPPORTED)
-    if any(not 0 <= each < 1 << 36 for each in (record.start_time, record.end_time)):
+    if record.start_time == INFINITE or any(not 0 <= each < 1 << 36 for each in (record.start_time, record.end_time)):
         return Rejected(Refusal.INVALID_TIME_VALUE)
     wish = _with_tres(_wish(record, context), record)
     if wish is None or record.burst_buffer or record.resv_watts not in (0, NO_VAL):

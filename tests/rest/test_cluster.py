@@ -159,6 +159,11 @@ def test_a_reservation_is_made_changed_and_removed(served):
     assert ask("GET", f"{SLURM}/reservation/{name}").status == 404
 
 
+def test_a_reservation_that_would_never_start_is_refused(served):
+    answer = served.door().ask("POST", f"{SLURM}/reservation", RESERVATION | {"start_time": {"infinite": True}})
+    assert answer.status == 422
+
+
 def test_lists_of_hosts_are_folded_and_unfolded(served):
     ask = served.door(USER).ask
     assert done(ask("POST", "/util/v0.0.45/hostlist", {"hostnames": ["a1", "a2"]}))["hostlist"] == "a[1-2]"
