@@ -142,7 +142,8 @@ def _text(keyword: str, value: object) -> str:
             return ",".join(_text(keyword, each) for each in value)
         case _ if hasattr(value, "__index__") and not isinstance(value, bool):
             return str(value.__index__())
-    raise TypeError(f"{keyword}={value!r}: expected a text or a whole number, as sbatch takes it")
+    times = "a datetime, a timedelta, " if keyword in _MOMENTS else "a timedelta, " if keyword in _SPANS else ""
+    raise TypeError(f"{keyword}={value!r}: expected {times}a text or a whole number, as sbatch takes it")
 
 
 def _script(command: Command) -> Script:

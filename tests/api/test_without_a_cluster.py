@@ -302,3 +302,9 @@ def test_variables_that_are_no_mapping_are_named(tmp_path):
 def test_a_shape_of_the_wrong_type_is_named(keyword, value):
     with pytest.raises(TypeError, match=f"^{keyword}=.*: expected "), flurm.testing.cluster(**{keyword: value}):
         pass
+
+
+@pytest.mark.parametrize(("keyword", "first"), [("begin", "a datetime"), ("time", "a timedelta"), ("nodes", "a text")])
+def test_a_value_of_the_wrong_type_is_told_the_right_ones(keyword, first):
+    with pytest.raises(TypeError, match=f"expected {first}"):
+        given({keyword: datetime.now(UTC).date()})
