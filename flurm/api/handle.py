@@ -14,7 +14,7 @@ from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, asking
 from flurm.api.numbers import check_timeout, whole
 from flurm.api.records import JobInfo, job_infos
-from flurm.client import federation, following, jobs, submitting
+from flurm.client import federation, following, jobs, submitting, written
 from flurm.client.connection import Controller
 from flurm.client.struck_out import NO_RECORD, Roll, standing_for, tasks_asked_for
 from protocol import messages as wire
@@ -110,7 +110,7 @@ class Job:
 
     def output_bytes(self, stream: Stream = "stdout") -> bytes:
         """The same, byte for byte."""
-        return b"".join(self._news(following.Output(self._controller), stream, self._with_a_script()))
+        return b"".join(self._news(written.Output(self._controller), stream, self._with_a_script()))
 
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
         """Its lines as they are written, each with its line break, until it is over."""
@@ -186,9 +186,9 @@ class Job:
         with asking(self._controller, self):
             return following.one_with_a_script(str(self), records)
 
-    def _news(self, output: following.Output, stream: Stream, record: wire.JobInfo) -> Iterator[bytes]:
-        if stream not in following.STREAMS:
-            raise ValueError(f"there is no stream {stream!r}; there are {' and '.join(following.STREAMS)}")
+    def _news(self, output: written.Output, stream: Stream, record: wire.JobInfo) -> Iterator[bytes]:
+        if stream not in written.STREAMS:
+            raise ValueError(f"there is no stream {stream!r}; there are {' and '.join(written.STREAMS)}")
         with asking(self._controller, self):
             yield from output.news(record, stream, must=jobs.is_over(record))
 
@@ -230,7 +230,7 @@ class Lines:
 
     def __init__(self, job: Job, stream: Stream) -> None:
         self.is_over = False
-        self._job, self._stream, self._output = job, stream, following.Output(job._controller)
+        self._job, self._stream, self._output = job, stream, written.Output(job._controller)
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
         self._begun: list[str] = []
         """The pieces of a line that is not finished, which may be huge."""
@@ -273,10 +273,10 @@ def last_words(job: Job) -> str:
     """The end of a job's errors, as lines to put behind a message; nothing where there are none to be had."""
     try:
         record, tail = job._with_a_script(), b""
-        if why := following.unopened(record):
+        if why := written.unopened(record):
             return f"; {why}"
         stream: Stream = "stdout" if record.std_err in (None, record.std_out) else "stderr"
-        for piece in job._news(following.Output(job._controller), stream, record):
+        for piece in job._news(written.Output(job._controller), stream, record):
             tail = (tail + piece)[-LAST_BYTES:]
     except Error:
         return ""

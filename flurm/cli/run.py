@@ -10,7 +10,7 @@ import click
 
 from flurm.cli import everyday
 from flurm.cli.main import config_option
-from flurm.client import following, jobs
+from flurm.client import following, jobs, written
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.streams import INTERRUPTED
@@ -28,11 +28,11 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     """
     with everyday.cluster(everyday.config_among(words, config_path)) as controller:
         coming = everyday.described(words, controller, may_be_array=False)
-        output = following.Output(controller, coming)
+        output = written.Output(controller, coming)
         name = str(everyday.submitted(coming, controller))
         try:
             job = following.show_output(name, controller, everyday.say, follows=True, output=output)
-        except following.Removed as error:
+        except written.Removed as error:
             everyday.say(str(error))
             job = error.job
         except (KeyboardInterrupt, BrokenPipeError) as why:

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.api.records import job_infos
-from flurm.client import following
+from flurm.client import following, written
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from protocol import messages as wire
@@ -84,7 +84,7 @@ def test_a_job_whose_nodes_are_not_ready_has_no_output_yet(answering):
 
 
 def test_a_slurmd_is_said_to_give_no_output(answering, monkeypatch, tmp_path):
-    monkeypatch.setattr(following.Nodes, "ask", lambda *_: Refused(errno.ENOTDIR))
+    monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(errno.ENOTDIR))
     with pytest.raises(CommandError, match=r"from n1 \(Slurm's slurmd gives no output\), nor here \(No such file"):
         following.show_output("7", answering(replace(RUNS, work_dir=str(tmp_path))), print, follows=False)
 
@@ -97,9 +97,9 @@ def test_output_that_is_another_users_secret_is_not_taken_for_none_yet(answering
     def denied(*_):
         raise PermissionError(errno.EACCES, "Permission denied")
 
-    output, theirs = following.Output(answering()), replace(RUNS, user_id=os.getuid() + 1)
+    output, theirs = written.Output(answering()), replace(RUNS, user_id=os.getuid() + 1)
     with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{said}.*Permission denied"):
-        patched.setattr(following.Nodes, "ask", lambda *_: Refused(number))
+        patched.setattr(written.Nodes, "ask", lambda *_: Refused(number))
         patched.setattr(following.os, "open", denied)
         list(output.news(theirs, "stdout", must=False))
 
@@ -145,7 +145,7 @@ def test_who_follows_a_job_is_told_once_that_its_nodes_are_not_ready(answering):
 
 
 def test_a_job_in_its_prolog_may_have_no_output_yet(answering, monkeypatch, tmp_path):
-    monkeypatch.setattr(following.Nodes, "ask", lambda *_: Refused(Errno.ESLURM_INVALID_JOB_ID))
+    monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(Errno.ESLURM_INVALID_JOB_ID))
     said, early = [], replace(RUNS, state_reason=JobReason.PROLOG, work_dir=str(tmp_path))
     following.show_output("7", answering(early), said.append, follows=False)
     assert said == ["job 7 waits: its nodes are being made ready"]
@@ -171,23 +171,23 @@ def test_python_does_not_call_a_death_by_signal_a_failed_launch(status, reason):
 
 @pytest.mark.parametrize("number", [errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID, errno.ENOTDIR])
 def test_a_job_that_was_cancelled_in_its_prolog_tells_why_it_may_have_no_file(answering, monkeypatch, tmp_path, number):
-    monkeypatch.setattr(following.Nodes, "ask", lambda *_: Refused(number))
+    monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(number))
     ended = replace(RUNS, job_state=JobState.CANCELLED, work_dir=str(tmp_path))
-    with pytest.raises(following.Removed, match=r"^job 7 was cancelled, perhaps before its script began: .*slurm-7"):
+    with pytest.raises(written.Removed, match=r"^job 7 was cancelled, perhaps before its script began: .*slurm-7"):
         following.show_outputs("7", answering(ended), print, follows=False)
 
 
 def test_of_a_file_that_is_appended_to_each_line_of_the_job_is_given_once(answering, monkeypatch, tmp_path):
     def news(on_the_node, run):
         def ask(nodes, node, kind, asked):
-            return wire.ForwardData(data=on_the_node[following.OutputPiece.at(asked.address).offset :])
+            return wire.ForwardData(data=on_the_node[written.OutputPiece.at(asked.address).offset :])
 
-        monkeypatch.setattr(following.Nodes, "ask", ask)
+        monkeypatch.setattr(written.Nodes, "ask", ask)
         return b"".join(output.news(replace(RUNS, restart_cnt=run, **files), "stdout", must=False))
 
     controller, files = answering(), {"work_dir": str(tmp_path), "std_out": "out"}
     controller.config = replace(controller.config, job_file_append=True)
     (tmp_path / "out").write_bytes(old := b"old\n" * 100)
-    output = following.Output(controller, wire.JobDescription(**files))
+    output = written.Output(controller, wire.JobDescription(**files))
     looks = (b"", 0), (old + b"a", 0), (b"", 1), (old + b"ab", 1), (b"another disk", 2)
     assert [news(*each) for each in looks] == [b"", b"a", b"", b"b", b"another disk"]

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 import flurm
 from flurm.api.options import described
 from flurm.cli import everyday, logs, run, show, wait, why
-from flurm.client import following, remembered
+from flurm.client import following, remembered, written
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from protocol import messages as wire
@@ -48,7 +48,7 @@ def controller(monkeypatch):
     monkeypatch.setattr(following, "_shown", lambda job_id, _: SHOWN.get(job_id, []))
     monkeypatch.setattr(remembered, "_asked", lambda job_id, _: FORGOTTEN.get(job_id, []))
     monkeypatch.setattr(
-        following.Output, "news", lambda _, job, stream, must: [b"%d\n" % job.job_id] * (stream == "stdout")
+        written.Output, "news", lambda _, job, stream, must: [b"%d\n" % job.job_id] * (stream == "stdout")
     )
     monkeypatch.setattr(
         controller, "fetch", lambda _, __, job: wire.WillRunResponse(job_submit_user_msg=f"of {job.job_id}")
@@ -146,7 +146,7 @@ def test_a_task_whose_file_is_gone_does_not_hide_the_output_of_the_next(controll
             raise CommandError("gone")
         return [b"there"]
 
-    monkeypatch.setattr(following.Output, "news", news)
+    monkeypatch.setattr(written.Output, "news", news)
     with pytest.raises(CommandError, match=r"30_\[1\]"):
         following.show_outputs("30_[1-2]", controller, print, follows=False)
     assert "gone\njob 30_2:\nthere" in capsys.readouterr().out

@@ -23,8 +23,8 @@ from flurm.api.records import job_infos, node_info
 from flurm.bridge.times import parse_moment
 from flurm.calls.line import Broken, Line
 from flurm.client.connection import Controller
-from flurm.client.following import Output
 from flurm.client.steps.nodes import Nodes
+from flurm.client.written import Output
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState
@@ -260,7 +260,7 @@ def test_a_line_in_many_pieces_is_put_together_once(monkeypatch):
     job, pieces = flurm.Job(None, 7), [b"a\nb", *[b"x" * 1000] * 20_000, b"\xc3", b"\xa4\n\nc"]
     monkeypatch.setattr(job, "_with_a_script", lambda: wire.JobInfo(job_state=JobState.COMPLETE))
     monkeypatch.setattr(job, "_news", lambda *_: pieces)
-    monkeypatch.setattr("flurm.client.following.Output", lambda _: None)
+    monkeypatch.setattr("flurm.client.written.Output", lambda _: None)
     began_s = time.process_time()
     assert [(len(line), line[-2:]) for line in job.follow()] == [(2, "a\n"), (20_000_003, "ä\n"), (1, "\n"), (1, "c")]
     assert time.process_time() - began_s < 2
