@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.places import devices
-from flurm.core.places.asks import Ask, valid_asks_of
+from flurm.core.places.asks import Ask, BadGres
+from flurm.core.places.demand import Demand, demand_of
+from flurm.core.places.eligible import eligible_for
+from flurm.core.places.free import Layout
+from flurm.core.places.means import cpus_with
+from flurm.core.places.names import BadNodeList
 from flurm.core.places.switching import reaches
 from flurm.core.places.tenancy import WITH_ITS_USER
-from flurm.core.places.wanted import takes_whole_nodes
+from flurm.core.places.wanted import takes_whole_nodes, wanted_of
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec
@@ -28,9 +33,17 @@ def no_room(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> str
         if fence.within == -1
         else f"reservation {spec.reservation}, on whose nodes"
     )
-    idle = f"{sum(map(_idle_cpus, nodes))} of {sum(node.job_cpus for node in nodes)} CPUs in service are idle"
-    idle += f" ({reserved} on reserved nodes)" if reserved else ""
-    needs = _how_much(cluster, spec, partition, nodes) + _where(spec, partition)
+    try:
+        demand = demand_of(cluster, wanted_of(spec), partition)
+    except (KeyError, BadNodeList, BadGres):  # since the pass that gave the reason
+        return "asks for nodes or resources that the cluster no longer has"
+    suited = _suited(cluster, demand, partition, nodes)
+    in_all, of_use = sum(map(_idle_cpus, nodes)), sum(map(_idle_cpus, suited))
+    notes = [f"{reserved} on reserved nodes"] if reserved else []
+    notes += [f"{of_use} on nodes that suit it"] if of_use < in_all else []
+    idle = f"{in_all} of {sum(node.job_cpus for node in nodes)} CPUs in service are idle"
+    idle += f" ({', '.join(notes)})" if notes else ""
+    needs = _how_much(cluster, spec, demand, partition, suited) + _where(spec, partition)
     needs += _how_near(cluster, job, partition, nodes, now_s)
     needs += ", and for room for its other parts at the same time" if job.parts else ""
     return f"is next in {there} {idle}, and waits for {needs}"
@@ -45,8 +58,18 @@ def _idle_cpus(node: Node) -> int:
     return max(0, node.job_cpus - node.taken_cpus)
 
 
-def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list[Node]) -> str:
-    least = max(tres.least_cpus(spec), spec.min_nodes * (spec.min_cpus_per_node or 1))
+def _suited(cluster: Cluster, demand: Demand, partition: Partition, nodes: list[Node]) -> list[Node]:
+    """Those of the nodes that the job could get if they were empty."""
+    pieces = max(1, demand.cpus // demand.unit, demand.target_nodes, *(ask.in_all for ask in demand.gres))
+    names_all = demand.required.bit_count() >= min(demand.max_nodes, pieces)
+    mask = demand.required if names_all else eligible_for(Layout(cluster), demand, partition)
+    return [node for node in nodes if mask >> node.index & 1]
+
+
+def _how_much(cluster: Cluster, spec: JobSpec, demand: Demand, partition: Partition, nodes: list[Node]) -> str:
+    shape = spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1
+    totals = {ask: ask.total(*shape) for ask in demand.gres}
+    least = max(tres.least_cpus(spec), spec.min_nodes * (spec.min_cpus_per_node or 1), cpus_with(totals))
     asked = tres.asked_for(cluster, spec.with_(min_cpus=least), partition.name)
     needs = counted(asked[CPU], "CPU")
     counts_memory = cluster.settings.memory_is_consumed
@@ -56,20 +79,28 @@ def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list
         needs += " and all memory of its nodes"
     elif counts_memory and any(_idle_cpus(each) and 0 < each.job_memory_mib <= each.used.memory_mib for each in nodes):
         needs += " where there is some memory left"
-    for ask in valid_asks_of(spec):
-        total = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
-        needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({_idle_devices(ask, nodes)}), {needs}"
+    for ask, total in totals.items():
+        together = max(ask.on_a_node(1), -(-total // max(1, demand.max_nodes)))
+        needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({_idle_devices(ask, together, nodes)}), {needs}"
     return needs
 
 
-def _idle_devices(ask: Ask, nodes: list[Node]) -> str:
-    """How many there are, and what keeps the job from them."""
+def _idle_devices(ask: Ask, together: int, nodes: list[Node]) -> str:
+    """How many there are, and what keeps the job from them, which needs `together` on one of its nodes."""
     counts = [devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes]
-    usable = [count for count, node in zip(counts, nodes, strict=True) if _idle_cpus(node)]
+    usable = [
+        min(count, cpus // ask.cpus_each) if ask.cpus_each else count
+        for count, cpus in zip(counts, map(_idle_cpus, nodes), strict=True)
+        if cpus
+    ]
     said = f"{sum(counts)} idle"
-    said += f", {sum(usable)} of them beside idle CPUs" if sum(usable) < sum(counts) else ""
+    said += (
+        f", {sum(usable)} of them beside {'enough ' * (ask.cpus_each > 1)}idle CPUs"
+        if sum(usable) < sum(counts)
+        else ""
+    )
     most = max(usable, default=0)
-    return f"{said}, at most {most} on a node" if most < ask.on_a_node(1) <= sum(usable) else said
+    return f"{said}, at most {most} on a node" if most < together <= sum(usable) else said
 
 
 def _scarce_memory(spec: JobSpec, cpus: int, memory_mib: int, nodes: list[Node]) -> str:

@@ -26,6 +26,14 @@ from tests.scheduling.site import Site, spec_of
 SHORT = "PartitionName=short Nodes=n1 MaxTime=15"
 
 
+def with_cards(*lines):
+    site = Site("GresTypes=gpu", "NodeName=g[1-2] CPUs=2 RealMemory=1000 Gres=gpu:2 Feature=new", *lines)
+    facts, found = FACTS.with_(cpus=2, real_memory_mib=1000), (Device("gpu", 0), Device("gpu", 1))
+    for name in ("g1", "g2"):
+        site.do(c.RegisterNode(name, facts, (), found=found, now_s=site.now_s))
+    return site
+
+
 def with_parts(site, first, second, **of_second):
     follower = c.SubmitJob(second, now_s=site.now_s, **of_second)
     leader = site.do(c.SubmitJob(first, followers=(follower,), now_s=site.now_s)).job_id
@@ -58,13 +66,47 @@ def test_a_job_that_waits_beside_enough_idle_cpus_is_told_what_else_it_lacks(ask
     ],
 )
 def test_a_job_that_waits_beside_enough_idle_cards_is_told_why_they_do_not_do(cpus, cards, asked, said):
-    site = Site("GresTypes=gpu", "NodeName=g[1-2] CPUs=2 RealMemory=1000 Gres=gpu:2")
-    facts, found = FACTS.with_(cpus=2, real_memory_mib=1000), (Device("gpu", 0), Device("gpu", 1))
-    for name in ("g1", "g2"):
-        site.do(c.RegisterNode(name, facts, (), found=found, now_s=site.now_s))
+    site = with_cards()
     site.run(cpus, required_nodes="g1", tres_per_node=f"gres/gpu:{cards[0]}")
     site.run(required_nodes="g2", tres_per_node=f"gres/gpu:{cards[1]}")
     assert f"waits for {said}, 1 CPU" in site.why(site.run(tres_per_node=f"gres/gpu:{asked}"))
+
+
+ONE_CARD, TWO_CARDS = {"tres_per_job": "gres/gpu:1"}, {"tres_per_job": "gres/gpu:2"}
+
+
+@pytest.mark.parametrize(
+    ("asked", "said"),
+    [
+        (ONE_CARD | {"memory_per_node_mib": 500}, "500 MiB (400 free beside idle CPUs, at most 200 on a node)"),
+        ({"features": "new", "memory_per_node_mib": 500}, "500 MiB (400 free beside idle CPUs, at most 200 on a node)"),
+        ({"required_nodes": "g1", "memory_per_node_mib": 500}, "500 MiB (200 free beside idle CPUs)"),
+        (TWO_CARDS | {"excluded_nodes": "g1"}, "2 gres/gpu (1 idle)"),
+        (TWO_CARDS | {"max_nodes": 1}, "2 gres/gpu (2 idle, at most 1 on a node)"),
+        (TWO_CARDS | {"num_tasks": 1}, "2 gres/gpu (2 idle, at most 1 on a node)"),
+        (ONE_CARD | {"cpus_per_tres": "gres/gpu:2"}, "6 of 8 CPUs in service are idle (2 on nodes that suit it)"),
+        (ONE_CARD | {"cpus_per_tres": "gres/gpu:2"}, "(2 idle, 0 of them beside enough idle CPUs), 2 CPUs and 200 MiB"),
+    ],
+)
+def test_what_is_idle_where_a_job_cannot_use_it_is_not_told_as_free_for_it(asked, said):
+    site = with_cards()
+    site.run(2, min_nodes=2, memory_per_node_mib=800, tres_per_node="gres/gpu:1")
+    assert said in site.why(site.run(**asked))
+
+
+def test_the_cpus_that_come_with_a_card_by_default_are_told():
+    site = with_cards("DefCpuPerGPU=2")
+    site.run(2, min_nodes=2, features="new")
+    assert "(4 idle, 0 of them beside enough idle CPUs), 2 CPUs and 200 MiB" in site.why(site.run(**ONE_CARD))
+
+
+def test_a_job_whose_node_was_deleted_since_the_last_pass_is_told_so():
+    site = Site()
+    site.run(4)
+    waiting = site.run()
+    job = site.cluster.jobs[waiting]
+    job = job.with_(spec=job.spec.with_(required_nodes="gone"), reason=Reason.RESOURCES)
+    assert "that the cluster no longer has" in why(site.cluster, job, {}, site.now_s)
 
 
 def test_idle_cpus_are_told_to_be_reserved_and_a_job_in_a_reservation_is_told_of_its_own():
