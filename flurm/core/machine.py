@@ -84,6 +84,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job that gives up its GPUs has the usual memory in place of theirs (the same);
 - a reservation is given nodes of another one last (`flurm.core.reservations.choosing`);
 - a job's TRES of a task name the CPUs that a limit or a hook has given it (`flurm.core.jobs.defaults`);
+- tasks beyond a MaxArraySize that was lowered can be named (`flurm.core.jobs.arrays`);
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
 - nodes are added to a partition with `+`, and taken out with `-`, be it that a feature brought them
   (`flurm.core.nodes.partitions`);

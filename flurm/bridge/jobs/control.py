@@ -18,7 +18,7 @@ from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.acceptance import check_move, may_prefer
-from flurm.core.jobs.arrays import label, records_named, tasks_of
+from flurm.core.jobs.arrays import label, records_named, task_bound, tasks_of
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
@@ -441,7 +441,8 @@ def notify(record: wire.JobNotify, context: Context) -> Mapped:
 def _target(text: str | None, job_id: int, context: Context) -> Target | None:
     """The job that is meant; the text, where there is one, counts before the number."""
     if text:
-        return parse_target(text, context.cluster.settings.max_array_size) if len(text) <= LINE else None
+        whole = parse_target(text.partition("_")[0]) if len(text) <= LINE else None
+        return parse_target(text, task_bound(context.cluster, whole.job_id)) if whole else None
     return None if job_id in (0, NO_VAL) else Target(job_id)
 
 

@@ -140,6 +140,13 @@ def records_with(cluster: Cluster, array_job_id: int, tasks: int) -> list[Job]:
     return [cluster.jobs[job_id] for job_id in ([*ids, array_job_id] if waiting else ids)]
 
 
+def task_bound(cluster: Cluster, array_job_id: int) -> int:
+    """The lowest task id that cannot be named. MaxArraySize may have been lowered since the array was submitted."""
+    member = cluster.jobs.get(next(iter(cluster.arrays.get(array_job_id, NO_MEMBERS).ids), 0))
+    own = member.array.highest + 1 if member and member.array and cluster.machine_version >= 2 else 0
+    return max(own, cluster.settings.max_array_size)
+
+
 def target_of(job: Job) -> Target:
     """What names just this record."""
     return Target(job.id) if job.array is None else Target(job.array.job_id, tasks_of(job))

@@ -17,7 +17,7 @@ def on_target(cluster: Cluster, target: Target, act: Callable[[Cluster, Job], Ou
         ids = [job.id for job in arrays.records_named(cluster, target)]
         return _on_jobs(cluster, ids, act) if ids else rejected(cluster, Refusal.INVALID_JOB_ID)
     cluster_after, ids = _split_tasks(cluster, target)
-    if not ids or target.tasks.bit_length() > cluster.settings.max_array_size:
+    if not ids or target.tasks.bit_length() > arrays.task_bound(cluster, target.job_id):
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     outcome = _on_jobs(cluster_after, ids, act)
     is_done_anyway = outcome.cluster is not cluster_after and cluster.machine_version >= 2
