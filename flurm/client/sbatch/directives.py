@@ -18,7 +18,8 @@ from flurm.client.sbatch.other_systems import OTHERS
 __all__ = ["from_script", "parts_of"]
 
 _PIECE = re.compile(
-    r"""(?P<blank>\s+)|(?P<note>#.*)|'(?P<plain>[^']*)'|"(?P<quoted>(?:[^"\\]|\\.)*)"|\\|([^\s'"#\\]+)""",
+    r"""(?P<blank>\s+)|(?P<note>#.*)|(?P<quoted>'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
+    r"""|(?:[^\s'"#\\]|\\(?!\s+$).)+|\\""",
     re.ASCII,
 )
 _ESCAPED = re.compile(r"\\(.)")
@@ -56,7 +57,7 @@ def _directives(script: str, mark: str, name: str) -> Iterator[list[str]]:
 
 
 def _words(text: str, place: str) -> list[str]:
-    """The words of a line: quotes hold them together, a backslash outside of them means nothing, # ends the line."""
+    """The words of a line: quotes hold them together, a backslash makes what follows plain, # ends the line."""
     words: list[str] = []
     at, begun = 0, False
     while at < len(text):
@@ -70,16 +71,14 @@ def _words(text: str, place: str) -> list[str]:
             case "blank":
                 begun = False
                 continue
-            case "plain":
-                part = piece["plain"]
             case "quoted":
-                part = _ESCAPED.sub(r"\1", piece["quoted"])
+                part = piece[0][1:-1]
             case _ if piece[0] == "\\":
                 continue
             case _:
                 part = piece[0]
         if not begun:
             words.append("")
-        words[-1] += part
+        words[-1] += _ESCAPED.sub(r"\1", part)
         begun = True
     return words
