@@ -19,7 +19,7 @@ from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.options import Given, maybe, takes
 from flurm.client.sbatch.directives import from_script
 from flurm.client.sbatch.environment import without_tasks
-from flurm.client.sbatch.options import from_environment, gathered, settled
+from flurm.client.sbatch.options import from_environment, gathered, settled, with_variables
 from flurm.client.sbatch.request import Script, describe
 from protocol.constants import MessageType
 from protocol.messages import JobDescription, SubmitResponse
@@ -83,7 +83,7 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
     Raises CommandError, UsageError.
     """
     written = from_script(script.text, script.name, dict(from_environment(os.environ)))
-    weaker = gathered(written) | dict(from_environment(os.environ, OPTIONS))
+    weaker = with_variables(written, dict(from_environment(os.environ, OPTIONS)))
     if odd := next((name for name in _OF_SBATCH_ALONE if name in weaker), None):
         raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is for sbatch alone")
     options = with_hostfiles(settled(weaker, gathered(given)), "sbatch")

@@ -58,3 +58,22 @@ def test_they_add_up_for_python_and_on_the_page():
 )
 def test_asking_to_be_told_of_a_binding_of_memory_does_not_undo_it(typed, kind):
     assert submitted(*(f"--mem-bind={each}" for each in typed.split()), "--wrap=true").mem_bind_type == kind
+
+
+@pytest.mark.parametrize(
+    ("written", "variable", "field", "value"),
+    [
+        ("--requeue --no-requeue", "", "requeue", 0),
+        ("--exclusive -s", "", "shared", 1),
+        ("--no-requeue --requeue --no-requeue", "", "requeue", 0),
+        ("--requeue", "SBATCH_NO_REQUEUE", "requeue", 0),
+        ("--no-requeue", "SBATCH_REQUEUE", "requeue", 1),
+        ("--mem-per-cpu=50", "SBATCH_MEM_PER_NODE", "pn_min_memory", 1 << 63 | 50),
+        ("--mem=50", "SBATCH_MEM_PER_NODE", "pn_min_memory", 1),
+    ],
+)
+def test_of_rivals_in_script_and_variables_slurms_choice_counts(tmp_path, monkeypatch, written, variable, field, value):
+    (tmp_path / "job").write_text(f"#!/bin/sh\n#SBATCH {written}\ntrue\n")
+    if variable:
+        monkeypatch.setenv(variable, "1")
+    assert getattr(submitted(f"{tmp_path}/job"), field) == value

@@ -20,7 +20,15 @@ from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.jobs import is_over
 from flurm.client.options import parse
 from flurm.client.sbatch.directives import from_script, parts_of
-from flurm.client.sbatch.options import OPTIONS, from_environment, gathered, handed_on, memory_left_out, settled
+from flurm.client.sbatch.options import (
+    OPTIONS,
+    from_environment,
+    gathered,
+    handed_on,
+    memory_left_out,
+    settled,
+    with_variables,
+)
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.steps.voice import Voice
 from flurm.client.texts import moment
@@ -85,7 +93,7 @@ def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list
     variables = dict(from_environment(os.environ))
     beside = set(variables).union(*typed)
     for text, own in zip_longest(parts_of(script.text), typed):
-        told = gathered(from_script(text or "", script.name, beside)) | variables
+        told = with_variables(from_script(text or "", script.name, beside), variables)
         Voice("sbatch").tell(memory_left_out(told, own or {}))
         kept = handed_on(found[-1], told | (own or {})) if found else {}
         found.append(with_hostfiles(settled(kept | told, own or {}), "sbatch", os.environ.get(VARIABLE)))

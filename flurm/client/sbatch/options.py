@@ -6,7 +6,7 @@ in the table of job fields.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from itertools import combinations
 
 from flurm.client.errors import CommandError
@@ -15,10 +15,11 @@ from flurm.client.job_fields.files import SWITCH_WAIT
 from flurm.client.options import Argument, Given, Option, flag, maybe, says_no, takes
 from flurm.client.sbatch.newer import NODE_COUNTS, in_older_words
 
-__all__ = ["OPTIONS", "from_environment", "gathered", "handed_on", "memory_left_out", "settled"]
+__all__ = ["OPTIONS", "from_environment", "gathered", "handed_on", "memory_left_out", "settled", "with_variables"]
 
 _OF_MEMORY = ("mem", "mem_per_cpu", "mem_per_gpu")
 _OF_REQUEUE = ("requeue", "no_requeue")
+_OPPOSITES = (_OF_REQUEUE, ("exclusive", "oversubscribe"))
 _OF_THREADS = ("hint", "threads_per_core", "ntasks_per_core", "extra_node_info")
 _HANDED_ON = {
     "account", "acctg_freq", "batch", "begin", "chdir", "cluster_constraint", "comment", "container", "deadline",
@@ -66,12 +67,22 @@ def from_environment(environment: Mapping[str, str], options: Sequence[Option] =
 
 
 def gathered(given: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
-    """By name. Of one that is given again the last counts, unless they add up."""
+    """By name. Of one that is given again, and of opposites, the last counts, unless they add up."""
     found: dict[str, str | None] = {}
     for name, value in given:
+        if pair := next((each for each in _OPPOSITES if name in each), None):
+            found = _without(found, pair)
         earlier = found.get(name)
         found[name] = _added(name, earlier, value) if earlier and value else value
     return found
+
+
+def with_variables(written: Given, variables: Mapping[str, str | None]) -> dict[str, str | None]:
+    """A script's options and those of variables. These count first, but the script chooses what memory is asked per."""
+    own = gathered(written)
+    own = _without(own, [name for pair in _OPPOSITES if variables.keys() & pair for name in pair])
+    other_ways = _OF_MEMORY - own.keys() if own.keys() & _OF_MEMORY else ()
+    return own | _without(variables, other_ways)
 
 
 def settled(
@@ -87,7 +98,7 @@ def settled(
     never_empty = {each.dest for each in table if each.never_empty}
     if empty := next((name for name, value in options.items() if value == "" and name in never_empty), None):
         raise CommandError(f"{program}: error: Invalid --{empty.replace('_', '-')} specification", 255)
-    for one, other in (*combinations(_OF_MEMORY, 2), _OF_REQUEUE, ("exclusive", "oversubscribe")):
+    for one, other in (*combinations(_OF_MEMORY, 2), *_OPPOSITES):
         if one in options and other in options:
             order = list(typed)
             loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
@@ -113,6 +124,10 @@ def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | 
     if len(asked) < 2 or typed.keys() & {*_OF_MEMORY}:
         return None
     return f"Warning: {' and '.join(asked)} exclude each other: only {asked[0]} counts"
+
+
+def _without(options: Mapping[str, str | None], names: Container[str]) -> dict[str, str | None]:
+    return {name: value for name, value in options.items() if name not in names}
 
 
 def _counts(variable: str, value: str, argument: Argument) -> bool:
