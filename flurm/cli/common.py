@@ -29,6 +29,7 @@ from flurm.config.nearby import (
     passed_over,
     starter_of,
 )
+from flurm.console.visible import visible
 from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
 from flurm.raft.records import Configuration
@@ -305,7 +306,7 @@ def columns(rows: Sequence[Mapping[str, object]]) -> str:
     fullest_first = sorted(rows, key=len, reverse=True)
     names = list(dict.fromkeys(name for row in fullest_first for name in row))
     table = [[name.replace("_", " ").upper() for name in names]]
-    table += [["-" if row.get(name) in (None, "") else str(row[name]) for name in names] for row in rows]
+    table += [["-" if row.get(name) in (None, "") else visible(str(row[name])) for name in names] for row in rows]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in table) if rows else ""
 
