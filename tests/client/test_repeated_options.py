@@ -77,3 +77,22 @@ def test_of_rivals_in_script_and_variables_slurms_choice_counts(tmp_path, monkey
     if variable:
         monkeypatch.setenv(variable, "1")
     assert getattr(submitted(f"{tmp_path}/job"), field) == value
+
+
+@pytest.mark.parametrize(
+    ("written", "typed", "sent"),
+    [
+        ("-F nodes", "-wn1", {"req_nodes": "n1"}),
+        ("-w n1", "-Fnodes", {"req_nodes": "n3"}),
+        ("--thread-spec=1", "--core-spec=2", {"core_spec": 2}),
+        ("-B 1:1", "--cores-per-socket=2", {"cores_per_socket": 2, "num_tasks": 2}),
+        ("--cores-per-socket=2", "-B1:1", {"cores_per_socket": 1, "num_tasks": 1}),
+        ("--gpus-per-node=2", "--gres=gpu:1", {"tres_per_node": "gres:gpu:2,gres:gpu:1"}),
+    ],
+)
+def test_what_is_typed_counts_before_what_a_script_says_in_other_words(tmp_path, monkeypatch, written, typed, sent):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "nodes").write_text("n3\n")
+    (tmp_path / "job").write_text(f"#!/bin/sh\n#SBATCH {written}\ntrue\n")
+    job = submitted(typed, "job")
+    assert {field: getattr(job, field) for field in sent} == sent

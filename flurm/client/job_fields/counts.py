@@ -8,7 +8,7 @@ from math import prod
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.gpus import tasks_of_gpus
-from flurm.client.job_fields.layout import is_arbitrary, shape_of
+from flurm.client.job_fields.layout import OF_A_SHAPE, is_arbitrary, shape_of
 from flurm.client.job_fields.reading import NotACount, count, sbatch_complains
 from flurm.client.job_fields.row import Options
 from flurm.client.sbatch.newer import NODE_COUNTS
@@ -22,7 +22,6 @@ OF_SRUN = "of_srun"
 """Among the options where they are srun's: there sockets and cores count tasks only in a -B that names threads too."""
 _FACTORS = {"": 1, "k": 1024, "m": 1 << 20}
 _MOST_CPUS = 0xFFFD
-_SHAPE = ("sockets_per_node", "cores_per_socket", "threads_per_core")
 
 
 def put_counts(job: JobDescription, options: Options) -> None:
@@ -70,7 +69,7 @@ def _implied(options: Options, least: int | None, most: int | None) -> int | Non
     if per_node is None and "extra_node_info" in options:
         shape = [each for each in shape_of(options) if each is not None]
         per_node = prod(shape) if shape else None
-    if per_node is None and most and (shape := [each for name in _SHAPE if (each := _number(options, name))]):
+    if per_node is None and most and (shape := [each for name in OF_A_SHAPE if (each := _number(options, name))]):
         per_node = prod(shape)
     return None if per_node is None else (least or 1) * per_node
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import dropwhile
 from typing import NamedTuple
 
 from flurm.client.errors import CommandError
@@ -20,6 +21,7 @@ __all__ = [
     "HINTS",
     "MEM_BINDS",
     "NO_PACK",
+    "OF_A_SHAPE",
     "Shape",
     "binding_of",
     "is_arbitrary",
@@ -43,11 +45,16 @@ class Shape(NamedTuple):
     threads: int | None = None
 
 
+OF_A_SHAPE = ("sockets_per_node", "cores_per_socket", "threads_per_core")
+
+
 def shape_of(options: Options) -> Shape:
-    """`2:4:1`; of a range the lower end counts."""
+    """`2:4:1`; of a range the lower end counts. An option for one of the three goes before, if it comes later."""
+    later = dict(dropwhile(lambda each: each[0] != "extra_node_info", options.items()))
     found: list[int | None] = []
     places = ("first", "second", "third")
-    for place, part in zip(places, (options.get("extra_node_info") or "").split(":"), strict=False):
+    for place, name, said in zip(places, OF_A_SHAPE, (options.get("extra_node_info") or "").split(":"), strict=False):
+        part = later.get(name) or said
         try:
             found.append(None if part in ("", "*") else count(part.partition("-")[0], 0))
         except NotACount:

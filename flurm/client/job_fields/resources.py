@@ -63,12 +63,12 @@ def _gpus(given: str, now_s: float) -> str:
 
 
 def _put_gres(job: JobDescription, options: Options) -> None:
-    """`--gres` and `--gpus-per-node` together."""
+    """`--gres` and `--gpus-per-node` together. Of the same kind the controller takes the last: that of `--gres`."""
     per_node = []
-    if (given := options.get("gres")) and given.lower() != "none":
-        per_node.append(_tres(given, "gres"))
     if given := options.get("gpus_per_node"):
         per_node.append(_tres(given, "gres:gpu"))
+    if (given := options.get("gres")) and given.lower() != "none":
+        per_node.append(_tres(given, "gres"))
     job.tres_per_node = ",".join(per_node) or None
 
 

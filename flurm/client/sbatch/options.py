@@ -19,7 +19,7 @@ __all__ = ["OPTIONS", "from_environment", "gathered", "handed_on", "memory_left_
 
 _OF_MEMORY = ("mem", "mem_per_cpu", "mem_per_gpu")
 _OF_REQUEUE = ("requeue", "no_requeue")
-_OPPOSITES = (_OF_REQUEUE, ("exclusive", "oversubscribe"))
+_RIVALS = (_OF_REQUEUE, ("exclusive", "oversubscribe"), ("nodelist", "nodefile"), ("core_spec", "thread_spec"))
 _OF_THREADS = ("hint", "threads_per_core", "ntasks_per_core", "extra_node_info")
 _HANDED_ON = {
     "account", "acctg_freq", "batch", "begin", "chdir", "cluster_constraint", "comment", "container", "deadline",
@@ -67,12 +67,12 @@ def from_environment(environment: Mapping[str, str], options: Sequence[Option] =
 
 
 def gathered(given: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
-    """By name. Of one that is given again, and of opposites, the last counts, unless they add up."""
+    """By name, in order. Of one that is given again, and of rivals, the last counts, unless they add up."""
     found: dict[str, str | None] = {}
     for name, value in given:
-        if pair := next((each for each in _OPPOSITES if name in each), None):
+        if pair := next((each for each in _RIVALS if name in each), None):
             found = _without(found, pair)
-        earlier = found.get(name)
+        earlier = found.pop(name, None)
         found[name] = _added(name, earlier, value) if earlier and value else value
     return found
 
@@ -80,7 +80,7 @@ def gathered(given: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
 def with_variables(written: Given, variables: Mapping[str, str | None]) -> dict[str, str | None]:
     """A script's options and those of variables. These count first, but the script chooses what memory is asked per."""
     own = gathered(written)
-    own = _without(own, [name for pair in _OPPOSITES if variables.keys() & pair for name in pair])
+    own = _without(own, [name for pair in _RIVALS if variables.keys() & pair for name in pair])
     other_ways = _OF_MEMORY - own.keys() if own.keys() & _OF_MEMORY else ()
     return own | _without(variables, other_ways)
 
@@ -98,7 +98,7 @@ def settled(
     never_empty = {each.dest for each in table if each.never_empty}
     if empty := next((name for name, value in options.items() if value == "" and name in never_empty), None):
         raise CommandError(f"{program}: error: Invalid --{empty.replace('_', '-')} specification", 255)
-    for one, other in (*combinations(_OF_MEMORY, 2), *_OPPOSITES):
+    for one, other in combinations(_OF_MEMORY, 2):
         if one in options and other in options:
             order = list(typed)
             loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
