@@ -18,6 +18,7 @@ from flurm.cli.forms import with_form
 from flurm.client import submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
+from flurm.client.hostfiles import NODES_OR_FILE
 from flurm.client.options import Argument, Given, UsageError
 from flurm.client.sbatch.directives import parts_of
 from flurm.client.sbatch.request import Script
@@ -103,9 +104,15 @@ def given(options: Mapping[str, Value]) -> Given:
         if option.dest in submitting.PATHS and not isinstance(value, str | os.PathLike):  # as subprocess.PIPE is
             raise TypeError(f"{keyword}={value!r}: expected a path")
         is_alone = value is True and option.argument is not Argument.REQUIRED
-        text = None if is_alone else _text(keyword, value)
-        found[option.dest] = os.path.expanduser(text) if text and option.dest in submitting.PATHS else text  # noqa: PTH111
+        names_a_file = option.dest in submitting.PATHS + NODES_OR_FILE
+        found[option.dest] = None if is_alone else _path(keyword, value) if names_a_file else _text(keyword, value)
     return list(found.items())
+
+
+def _path(keyword: str, value: object) -> str:
+    """With the home for `~`. Only a slash tells a file from a node, and `Path("./hosts")` drops its own."""
+    text = os.path.expanduser(_text(keyword, value))  # noqa: PTH111
+    return f"./{text}" if keyword in NODES_OR_FILE and isinstance(value, os.PathLike) and "/" not in text else text
 
 
 def _put_bytes_of_the_system(job: JobDescription) -> None:

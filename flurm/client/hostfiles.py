@@ -17,7 +17,10 @@ from flurm.client.errors import CommandError
 from flurm.client.text_files import text_of
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["VARIABLE", "names_in", "with_hostfiles"]
+__all__ = ["NODES_OR_FILE", "VARIABLE", "names_in", "with_hostfiles"]
+
+NODES_OR_FILE = ("nodelist", "exclude")
+"""The options that take names of nodes, or the path of a file of them."""
 
 VARIABLE = "SLURM_HOSTFILE"
 """Its file names the node of each task in turn, unless an option names nodes."""
@@ -31,7 +34,7 @@ def with_hostfiles(
     """The options with names in the place of files; `of_tasks` is the value of VARIABLE, whose file has a node for
     each task unless the step `may_have_fewer`. Raises CommandError."""
     found = dict(options)
-    for name in ("nodelist", "exclude"):
+    for name in NODES_OR_FILE:
         if "/" in (path := options.get(name) or ""):
             found[name] = names_in(path, program, f"--{name}")
     if file := found.pop("nodefile", None):

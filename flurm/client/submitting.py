@@ -33,7 +33,7 @@ OPTIONS = (
     maybe("propagate"),
 )
 """Those of sbatch's that are about the job."""
-PATHS = ("chdir", "input", "output", "error")
+PATHS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container")
 """Those in which a shell would have put the home in place of `~`."""
 _OF_SBATCH_ALONE = ("test_only", "wait", "uid", "gid", "wrap")
 """What a script's lines may say, and is not done here."""
