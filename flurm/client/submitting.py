@@ -35,6 +35,8 @@ OPTIONS = (
 """Those of sbatch's that are about the job."""
 PATHS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container")
 """Those in which a shell would have put the home in place of `~`."""
+_TO_ITSELF = (("output", "/dev/stdout"), ("error", "/dev/stderr"))
+"""On a node these lead nowhere. Who says so wants to see the output, which takes the usual file."""
 _OF_SBATCH_ALONE = ("test_only", "wait", "uid", "gid", "wrap")
 """What a script's lines may say, and is not done here."""
 _PLAIN_WORDS = re.compile(r"""(?:[\w \t./=:,@%+~-]|'[^']*'|"[^"`$\\]*")+""")
@@ -87,6 +89,7 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
     if odd := next((name for name in _OF_SBATCH_ALONE if name in weaker), None):
         raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is for sbatch alone")
     options = with_hostfiles(settled(weaker, gathered(given)), "sbatch")
+    options = {name: value for name, value in options.items() if (name, value) not in _TO_ITSELF}
     if other := clusters.first_other(options.get("clusters"), controller):
         raise CommandError(f"{script.name}: '{other}' is another cluster: sbatch alone submits there")
     return describe(options, script, submit_line, time.time(), without_tasks(os.environ))

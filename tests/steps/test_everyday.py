@@ -177,3 +177,7 @@ def test_run_does_not_replay_what_a_file_held_before(site):
     run = "flurm run -o kept.out -e %x.err -J kept --open-mode append 'sleep 0.5; echo out; echo err >&2'"
     assert site.tries(f"seq 999 > kept.out; {run}; {run}") == Outcome("out\n" * 2, "err\n" * 2, 0)
     assert site.does("for _ in 1 2; do flurm run -o kept.out echo same; done") == "same\n" * 2
+
+
+def test_run_shows_output_that_is_sent_to_the_streams_themselves(site):
+    assert site.does("flurm run -o /dev/stdout -e /dev/stderr 'echo out; echo err >&2'") == "out\nerr\n"
