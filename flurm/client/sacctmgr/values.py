@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from flurm.accounting.tres import amounts
@@ -134,9 +135,10 @@ def _seconds(text: str, asked: Accounts) -> int:
 
 
 def _factor(text: str, asked: Accounts) -> float:
-    if text != "-1" and not 0 <= float(text) < NO_VAL:
-        raise ValueError(f"'{text}' is no factor, and not -1 for none")
-    return float(INFINITE if text == "-1" else text)
+    with suppress(ValueError):
+        if text == "-1" or 0 <= float(text) < NO_VAL:
+            return float(INFINITE if text == "-1" else text)
+    raise ValueError(f"'{text}' is no factor such as 0.5, and not -1 for none")
 
 
 def _preempt_mode(text: str, asked: Accounts) -> int:
