@@ -19,7 +19,7 @@ from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, Suspend
 from flurm.core.effects import Rejected
 from flurm.core.jobs.acceptance import check_move, may_prefer
 from flurm.core.jobs.arrays import label, records_named, task_bound, tasks_of
-from flurm.core.jobs.defaults import time_limit_of
+from flurm.core.jobs.defaults import default_partition, time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
 from flurm.core.jobs.updates import limit_until, with_changes
@@ -140,13 +140,22 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
         refusal = refusal or refusal_by_groups(changes.get("reservation"), job.spec.user_id, context.cluster)
     if refusal is not None:
         return refusal
-    if changes.get("partitions") and jobs:
-        refusal = keep_open_partitions(changes, context, jobs[0].spec.user_id)
+    if "partitions" in changes and jobs:
+        refusal = _settle_partitions(changes, context, jobs[0].spec.user_id)
         if refusal is not None:
             return refusal
     if record.priority == UNLIMITED and operator:
         changes |= vouched_for(jobs)
     return changes
+
+
+def _settle_partitions(changes: dict[str, object], context: Context, user_id: int) -> Rejected | None:
+    """Leave those that are open to the user. `Partition=` names the default one, as in Slurm 26.05."""
+    if not changes["partitions"]:
+        if (default := default_partition(context.cluster)) is None:
+            return Rejected(Refusal.DEFAULT_PARTITION_NOT_SET)
+        changes["partitions"] = (default.name,)
+    return keep_open_partitions(changes, context, user_id)
 
 
 _OPERATORS_ONLY = frozenset({"admin_comment", "contiguous", "core_spec", "deadline_s", "exclusive"})
