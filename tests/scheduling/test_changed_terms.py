@@ -5,10 +5,12 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
-from flurm.core.policy.terms import DENY_LIMIT, REQ_RESV
+from flurm.core.policy.terms import DENY_LIMIT, NO_DECAY, REQ_RESV
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import CPU, Association, WcKey
 from flurm.core.records.reservations import Wish
+from protocol.constants import MessageType
+from protocol.messages import JobDescription
 from tests.core.world import ALICE, BOB
 from tests.scheduling.site import Site
 
@@ -127,3 +129,27 @@ def test_an_account_is_known_to_a_reservation_by_its_association_as_a_daemon_tel
     site.rows(Association("here", "music", id=10, parent="root"))
     assert site.reserve(nodes="n1", lists={"accounts": ("music",)}).name == "r"
     assert site.reserve("s", nodes="n2", lists={"accounts": ("dance",)}).code is Refusal.INVALID_ACCOUNT
+
+
+def test_deny_on_limit_refuses_a_move_into_a_qos_that_is_too_short():
+    site = Site(ENFORCED, *SHUT)
+    site.qos("strict", DENY_LIMIT, max_wall_pj=5)
+    assert refusal(site, site.run(1, 10, partition="a"), qos="strict") is Refusal.ACCOUNTING_POLICY
+
+
+def test_a_hold_does_not_put_off_a_deadline():
+    site = Site(*SHUT)
+    job = site.run(1, 1, partition="a", deadline_s=site.now_s + 300)
+    site.ask(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id=job, priority=0))
+    assert site.job(job).priority == 0
+    site.wait(400)
+    assert site.states(job) == "DEADLINE"
+
+
+@pytest.mark.parametrize(("flags", "then"), [(0, "RUNNING"), (NO_DECAY, "PENDING")])
+def test_a_reset_of_usage_spares_a_qos_without_decay(flags, then):
+    site = Site(ENFORCED, "PriorityWeightAge=1", "PriorityDecayHalfLife=0", "PriorityUsageResetPeriod=DAILY")
+    site.qos("budget", flags, grp_wall=10)
+    site.run(1, 10, qos="budget")
+    site.wait(86400 + 1200)
+    assert site.states(site.run(1, 5, qos="budget")) == then
