@@ -149,4 +149,5 @@ def test_tasks_and_terminals_are_one_command_away():
 
         assert typed("srun id -un") == ["alice"]
         assert typed("salloc -Q -n 1 sh -c 'srun id -un; echo $SLURM_JOB_ID'") == ["alice", "2"]
-        assert typed("script -qec 'srun --pty bash -c \"test -t 0 && id -un\"' /dev/null")[-1].endswith("alice")
+        shown = typed("script -qec 'srun --pty bash -c \"test -t 0 && id -un\"' /dev/null")
+        assert "".join(shown).replace("^@", "").endswith("alice")  # the echo of script's end of input comes at any time
