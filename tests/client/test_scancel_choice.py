@@ -101,3 +101,10 @@ def test_the_jobs_of_others_are_not_fetched_to_cancel_those_of_one_user():
     controller = Listing()
     assert scancel.run(["-u", "0"], lambda: controller) == 0
     assert UserJobsRequest(0, int(ShowFlag.ALL | ShowFlag.LOCAL)) in controller.kept
+
+
+@pytest.mark.parametrize("field", ["account", "qos"])
+def test_names_that_differ_in_a_capital_beyond_z_are_two(monkeypatch, field):
+    listed = [JobInfo(job_id=n, array_task_id=NO_VAL, **{field: name}) for n, name in enumerate(["Øko", "øko"], 1)]
+    monkeypatch.setitem(globals(), "LISTED", listed)
+    assert (cancelled(f"--{field}=ØKO"), cancelled(f"--{field}=øko")) == (["1"], ["2"])

@@ -23,6 +23,7 @@ from flurm.client.options import Argument, flag, parse, says_no, takes
 from flurm.client.squeue.arrays import narrowed
 from flurm.core.jobs.targets import parse_target
 from flurm.core.records.bits import bits_of
+from flurm.core.records.case import lowered
 from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
 from protocol.hostlist import expand
@@ -260,7 +261,7 @@ def _without_mark(wckey: str | None) -> str | None:
 
 
 def _is_in_any_case(options: dict[str, str | None], name: str, value: str | None) -> bool:
-    return name not in options or (value is not None and (options[name] or "").lower() == value.lower())
+    return name not in options or (value is not None and lowered(options[name] or "") == lowered(value))
 
 
 def _names_of(job: JobInfo) -> set[str]:

@@ -14,6 +14,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.preemption import preempt_text
 from flurm.client.texts import or_null
+from flurm.core.records.case import lowered
 from flurm.core.records.registry import LEVELS
 from protocol import messages as wire
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, AssocMgrFlag, MessageType
@@ -49,7 +50,7 @@ def _request(words: list[str]) -> wire.AssocMgrInfoRequest:
     for key, _, value in (word.partition("=") for word in words):
         if not parts(value):
             raise ValueError(f"No value given for option {key}")
-        said.setdefault(named(key, _LISTS, "option"), []).extend(parts(value.lower()))
+        said.setdefault(named(key, _LISTS, "option"), []).extend(parts(lowered(value)))
     flags = sum({named(each, _FLAGS, "flag") for each in said.pop("flags", _FLAGS)})
     return wire.AssocMgrInfoRequest(flags=flags, **said)
 

@@ -15,6 +15,7 @@ from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.squeue.arrays import narrowed
 from flurm.client.squeue.fields import step_id_text
+from flurm.core.records.case import lowered
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages import JobInfo, StepInfo
 
@@ -122,7 +123,7 @@ def _has(wanted: Collection[Any] | None, value: object) -> bool:
 
 
 def _lowered(name: str | None) -> str | None:
-    return name and name.lower()
+    return name and lowered(name)
 
 
 def _license_names(text: str | None) -> list[str]:

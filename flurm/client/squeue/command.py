@@ -34,6 +34,7 @@ from flurm.client.squeue.chosen import (
 from flurm.client.squeue.fields import JOB_LETTERS, JOB_WORDS, STEP_LETTERS, STEP_NAMES, STEP_WORDS, View
 from flurm.client.squeue.order import latest_first, sort_jobs, sort_steps
 from flurm.client.texts import clock
+from flurm.core.records.case import lowered
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, in_order
@@ -205,7 +206,7 @@ def _filter(options: dict[str, str | None], given: Given) -> Filter:
             setattr(found, name, set(text.split(",")))
     for name in ("names", "accounts", "qos"):
         if (text := options.get(name)) is not None:
-            setattr(found, name, set(text.lower().split(",")))
+            setattr(found, name, set(lowered(text).split(",")))
     if (nodes := options.get("nodes")) is not None:
         found.nodes = set(expand(nodes))
     for name in ("running_over", "running_under"):
