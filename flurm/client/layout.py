@@ -26,14 +26,15 @@ __all__ = [
 ]
 
 
-Cut = Literal["all", "heading", "text", "nothing"]
+Cut = Literal["all", "heading", "text", "reason", "nothing"]
 
 
 class Field(NamedTuple):
     """One thing that can be shown: its heading and how its text comes from an item and its surroundings.
 
-    `cut` says what is cut off where it is too long for a column that stands to the right. The `mark` at the end of a
-    text stays. `since` is the first version of the wire that tells it, for one that 22.05's does not.
+    `cut` says what is cut off where it is too long for a column that stands to the right: with `reason`, only a text
+    in parentheses. The `mark` at the end of a text stays. `since` is the first version of the wire that tells it, for
+    one that 22.05's does not.
     """
 
     header: str
@@ -57,11 +58,14 @@ class Column(NamedTuple):
 
     def text(self, item: Any, view: Any) -> str:
         """What the item has there, in its place."""
-        return self._fit(self.field.text(item, view), self.field.cut in ("all", "text")) if self.field else self.suffix
+        if not self.field:
+            return self.suffix
+        text, cut = self.field.text(item, view), self.field.cut
+        return self._fit(text, cut in ("all", "text") or (cut == "reason" and (text or "").startswith("(")))
 
     def _fit(self, text: str | None, is_cut: bool) -> str:
         if text is None:  # as the C library prints what is not there
-            text = "" if 0 < self.width < len(_NULL) else _NULL
+            text = "" if 0 < self.width < len(_NULL) and not self.right else _NULL
         if not self.width:
             return text + self.suffix
         if len(text) > self.width and (is_cut or not self.right):

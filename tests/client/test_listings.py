@@ -5,9 +5,11 @@ import pytest
 from flurm.client import following, jobs
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
+from flurm.client.layout import short_format
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue.arrays import join_tasks
-from protocol.constants import NO_VAL, MessageType, ShowFlag
+from flurm.client.squeue.fields import JOB_LETTERS, View
+from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.messages import JobInfo, NodeInfo, NodeInfoResponse, PartitionInfo, PartitionInfoResponse
 from tests.client.test_sbatch import Submissions
 
@@ -69,3 +71,17 @@ def test_the_output_of_a_heterogeneous_job_is_that_of_its_first_part():
     assert following.one_with_a_script("7", [second, first]) is first
     with pytest.raises(CommandError, match="job 8 is a part of job 7"):
         following.one_with_a_script("8", [second])
+
+
+@pytest.mark.parametrize(
+    ("form", "state", "shown"),
+    [
+        ("%.4R", JobState.PENDING, "(Job"),
+        ("%.4R", JobState.RUNNING, "n[1,3]"),
+        ("%.2n %.2x", JobState.PENDING, "n[1,3] n[2,4]"),
+        ("%.2f|%.2Y|%2f", JobState.PENDING, "(n|(null)|  "),
+    ],
+)
+def test_a_narrow_column_to_the_right_cuts_words_but_no_nodes(form, state, shown):
+    job = JobInfo(job_state=state, state_desc="JobHeldUser", nodes="n[1,3]", req_nodes="n[1,3]", exc_nodes="n[2,4]")
+    assert "".join(each.text(job, View(0)) for each in short_format(form, JOB_LETTERS, "")) == shown
