@@ -293,3 +293,17 @@ def test_lines_for_other_systems_are_ignored_wherever_that_is_asked_for(line, wh
     sbatch.run([*["--ignore-pbs"] * is_typed, str(path)], lambda: controller)
     assert controller.kept[0].name == name
     assert is_typed or described(SCRIPT._replace(text=text), [], "", controller).name == name
+
+
+@pytest.mark.parametrize(
+    ("option", "typed", "plain"),
+    [
+        ("exclusive", "USER", "user"),
+        ("open_mode", "APPEND", "append"),
+        ("signal", "b:usr1", "B:USR1"),
+        ("mem", "+10m", "10m"),
+        ("nodes", "+2", "2"),
+    ],
+)
+def test_capitals_and_a_plus_change_no_value(option, typed, plain):
+    assert describe({option: typed}, SCRIPT, "sbatch", 0) == describe({option: plain}, SCRIPT, "sbatch", 0)

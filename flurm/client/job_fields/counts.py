@@ -101,7 +101,7 @@ def _nodes(options: Options) -> tuple[int | None, int | None]:
 
 
 def _range(text: str) -> tuple[int, int | None]:
-    match = re.fullmatch(r"(\d+)([kKmM]?)(?:(-)(?:(\d+)([kKmM]?))?)?", text)
+    match = re.fullmatch(r"\+?(\d+)([kKmM]?)(?:(-)(?:(\d+)([kKmM]?))?)?", text)
     if not match or int(match[1]) > 0x7FFFFFFF:
         raise CommandError(f'sbatch: error: "{text}" is not a valid node count', 255)
     least = int(match[1]) * _FACTORS[match[2].lower()]

@@ -28,7 +28,7 @@ def _put_signal(job: JobDescription, options: Options) -> None:
     """`[R][B]:SIGNAL@SECONDS`."""
     if (given := options.get("signal")) is None:
         return
-    match = re.fullmatch(r"(?:([RB]+):)?(\w+)(?:@(\d+))?", given)
+    match = re.fullmatch(r"(?:([RB]+):)?(\w+)(?:@(\d+))?", given.upper())
     number = _signal_number(match[2]) if match else None
     if match is None or not number or int(match[3] or 0) > 0xFFFF:
         raise ValueError(given)

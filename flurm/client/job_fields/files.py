@@ -27,9 +27,9 @@ _OPEN_MODES = {"a": OpenMode.APPEND, "t": OpenMode.TRUNCATE}
 
 
 def _open_mode(given: str, now_s: float) -> int:
-    if given[0] not in _OPEN_MODES:
+    if (letter := given[0].lower()) not in _OPEN_MODES:
         raise ValueError(given)
-    return int(_OPEN_MODES[given[0]])
+    return int(_OPEN_MODES[letter])
 
 
 def _put_work_dir(job: JobDescription, options: Options) -> None:

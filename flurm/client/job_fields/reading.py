@@ -115,7 +115,7 @@ def moment(given: str, now_s: float) -> int:
 
 def mebibytes(given: str, now_s: float) -> int:
     """An amount of memory or disk in MiB, which a number alone is in."""
-    match = re.fullmatch(r"(\d+)([kKmMgGtT]?)[bB]?", given.lstrip())
+    match = re.fullmatch(r"\+?(\d+)([kKmMgGtT]?)[bB]?", given.lstrip())
     if not match:
         raise ValueError(given)
     value, unit = int(match[1]), match[2].upper()

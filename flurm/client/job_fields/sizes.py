@@ -40,9 +40,9 @@ def _boot_delay(given: str, now_s: float) -> int:
 
 
 def _exclusive(given: str, now_s: float) -> int:
-    if given not in _EXCLUSIVE:
+    if given.lower() not in _EXCLUSIVE:
         raise ValueError(given)
-    return int(_EXCLUSIVE[given])
+    return int(_EXCLUSIVE[given.lower()])
 
 
 def _exclusive_word(shared: int) -> str:

@@ -123,7 +123,7 @@ def asked_variables(options: Mapping[str, str | None], job_name: str, tasks: int
     own: dict[str, str] = {}
     for dest, name in _FROM_OPTIONS.items():
         if (value := options.get(dest)) is not None:
-            own[name] = value[:1] if dest == "open_mode" else value
+            own[name] = value[:1].lower() if dest == "open_mode" else value
     if "export_file" not in options:
         own["SLURM_JOB_NAME"] = job_name
     export = options.get("export")

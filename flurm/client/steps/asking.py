@@ -46,7 +46,7 @@ def number(options: Options, name: str, voice: Voice) -> int | None:
     if name not in options:
         return None
     text = options[name] or _FOR_EMPTY.get(name, "0")
-    if not re.fullmatch(JOB_ID if name == "jobid" else "[0-9]{1,9}", text):
+    if not re.fullmatch(JOB_ID if name == "jobid" else r"\+?[0-9]{1,9}", text):
         raise voice.failure(f'Invalid numeric value "{text}" for --{name.replace("_", "-")}.')
     return int(text)
 
