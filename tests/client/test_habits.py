@@ -156,8 +156,11 @@ def test_a_shape_down_to_its_threads_counts_tasks_for_srun_too():
     assert step_of(nodes="2", extra_node_info="2:1:1").num_tasks == 4
 
 
-@pytest.mark.parametrize(("typed", "tasks"), [({"exclusive": None}, 4), ({"exclusive": "user"}, 1), ({}, 1)])
-def test_tasks_fill_a_job_of_their_own_only_where_it_has_whole_nodes(typed, tasks):
+@pytest.mark.parametrize(
+    ("typed", "tasks"),
+    [({"exclusive": None}, 4), ({"exclusive": "user"}, 1), ({}, 1), ({"mincpus": "+4"}, 4), ({"mincpus": "1"}, 1)],
+)
+def test_tasks_fill_a_job_of_their_own_only_where_it_asks_for_more_than_one_needs(typed, tasks):
     got = wire.Allocation(job_id=7, node_list="n1", node_cnt=1, cpus_per_node=[4], cpu_count_reps=[1])
     options, voice = {"cpus_per_task": "1", **typed}, Voice("srun")
     assert step.request_for(described(options, "step", [], voice), got, options, voice).num_tasks == tasks

@@ -97,9 +97,11 @@ def _is_packed(options: Options, *, packs: bool) -> bool:
 
 
 def _uncounted_tasks(got: wire.Allocation, nodes: int, options: Options, voice: Voice) -> int:
-    """One for each node; with -c as many as the nodes have room for, in a job that is there or has whole nodes."""
+    """One for each node; with -c as many as the nodes have room for, in a job that is there, has whole nodes, or
+    asks by --mincpus for more than a task needs."""
     each = number(options, "cpus_per_task", voice)
-    if not (each and ("jobid" in options or ("exclusive" in options and not options["exclusive"]))):
+    is_whole = "exclusive" in options and not options["exclusive"]
+    if not (each and ("jobid" in options or is_whole or (number(options, "mincpus", voice) or 0) > each)):
         return nodes
     named, excluded = (set(expand(options.get(name))) for name in ("nodelist", "exclude"))
     pairs = [*zip(expand(got.node_list), cpus_of(got), strict=False)][number(options, "relative", voice) or 0 :]
