@@ -242,3 +242,10 @@ def test_a_report_ends_with_the_current_hour(monkeypatch):
     monkeypatch.setattr("time.time", lambda: midnight_s + 10 * 3600 + 600)
     asked = SimpleNamespace(id_of=lambda *_: 1, cluster="cluster")
     assert Question(asked, {}, ["start=today", "end=tomorrow"], [], None).end_s == midnight_s + 11 * 3600
+
+
+@pytest.mark.parametrize("name", ["Über", "über"])
+def test_qos_that_differ_in_a_capital_beyond_a_to_z_are_told_apart(sacctmgr, name):
+    for line in ("add qos Über,über", f"modify user ann set qos={name}"):
+        sacctmgr(line)
+    assert sacctmgr("show assoc user=ann format=qos") == (0, [name])

@@ -66,7 +66,7 @@ class Accounts:
     def id_of(self, kind: str, name: str) -> int:
         """Of a "qos" or a "tres"."""
         for number, known in getattr(self, kind).items():
-            if name.lower() in (known.lower(), str(number)):
+            if lowered(name) in (lowered(known), str(number)):
                 return number
         raise ValueError(f"there is no {kind.upper()} '{name}'")
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from flurm.bridge.context import Context
 from flurm.bridge.states import job_state_compact, job_state_named
 from flurm.core.jobs.targets import parse_target
+from flurm.core.records.case import lowered
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.web.pages import rows
@@ -51,7 +52,7 @@ GROUPS: dict[str, Callable[[Job], bool]] = {
 """What `state` may name, beside squeue's words."""
 _IS_OF: dict[str, Callable[[Job, str], bool]] = {
     "user": rows.is_of,
-    "account": lambda job, name: name.lower() == (job.spec.account or "").lower(),
+    "account": lambda job, name: lowered(name) == lowered(job.spec.account or ""),
     "partition": lambda job, name: name in job.possible_partitions,
 }
 
