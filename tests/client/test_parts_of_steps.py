@@ -255,3 +255,10 @@ def test_an_empty_job_id_is_not_that_of_the_first_job():
 def test_a_place_among_the_nodes_of_no_job_is_refused_before_one_is_made():
     with pytest.raises(CommandError, match="--relative is for an srun within a job"):
         parts_of("--relative=1 -N2 a")
+
+
+@pytest.mark.parametrize("program", ["srun", "salloc"])
+@pytest.mark.parametrize("nodes", ["+2", "1k"])
+def test_the_warning_of_too_few_tasks_names_the_command_that_was_typed(program, nodes, capsys):
+    described({"nodes": nodes, "ntasks": "1"}, "a", [], Voice(program))
+    assert capsys.readouterr().err.startswith(f"{program}: Warning: can't run 1 processes")

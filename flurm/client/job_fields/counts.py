@@ -16,10 +16,11 @@ from protocol.constants import JobFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import JobDescription
 
-__all__ = ["OF_SRUN", "put_counts"]
+__all__ = ["COMMAND", "put_counts"]
 
-OF_SRUN = "of_srun"
-"""Among the options where they are srun's: there sockets and cores count tasks only in a -B that names threads too."""
+COMMAND = "asking_command"
+"""Among the options: whose they are, if not sbatch's. For srun, sockets and cores count tasks only in a -B that names
+threads too."""
 _FACTORS = {"": 1, "k": 1024, "m": 1 << 20}
 _MOST_CPUS = 0xFFFD
 
@@ -32,7 +33,7 @@ def put_counts(job: JobDescription, options: Options) -> None:
     tasks = asked or _implied(options, least, most)
     if tasks and least and most and tasks < least and not options.get("nodelist"):
         told = f"can't run {tasks} processes on {least} nodes, setting nnodes to {tasks}"
-        print(f"sbatch: Warning: {told}", file=sys.stderr)
+        print(f"{options.get(COMMAND, 'sbatch')}: Warning: {told}", file=sys.stderr)
         least, most = tasks, min(most, tasks)
     elif asked and least and most and least < most:
         most = max(least, min(most, asked))
@@ -64,7 +65,7 @@ def _implied(options: Options, least: int | None, most: int | None) -> int | Non
     if least is not None and most is not None and least < most:
         return None
     per_node = _number(options, "ntasks_per_node")
-    if per_node is None and OF_SRUN in options and not shape_of(options).threads:
+    if per_node is None and options.get(COMMAND) == "srun" and not shape_of(options).threads:
         return None
     if per_node is None and "extra_node_info" in options:
         shape = [each for each in shape_of(options) if each is not None]

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.counts import OF_SRUN
+from flurm.client.job_fields.counts import COMMAND
 from flurm.client.options import Option, flag, maybe, takes
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.steps import x11
@@ -62,7 +62,7 @@ def with_enough_tasks(options: Options, voice: Voice) -> Options:
 
 def described(options: Options, name: str, words: list[str], voice: Voice) -> JobDescription:
     """What these options of the command line `words` ask for, with the environment for tasks. Raises CommandError."""
-    options = {**options, OF_SRUN: None} if voice.name == "srun" else options
+    options = {**options, COMMAND: voice.name}
     try:
         job = describe(options, Script("", name, []), " ".join([voice.name, *words]), time.time())
     except CommandError as error:
