@@ -108,3 +108,11 @@ def test_names_that_differ_in_a_capital_beyond_z_are_two(monkeypatch, field):
     listed = [JobInfo(job_id=n, array_task_id=NO_VAL, **{field: name}) for n, name in enumerate(["Øko", "øko"], 1)]
     monkeypatch.setitem(globals(), "LISTED", listed)
     assert (cancelled(f"--{field}=ØKO"), cancelled(f"--{field}=øko")) == (["1"], ["2"])
+
+
+@pytest.mark.parametrize(("target", "named"), [("7_1", "job_id=7_1"), ("7_1.3", "step_id=7_1.3")])
+def test_the_question_names_what_would_be_cancelled(monkeypatch, target, named):
+    asked = []
+    monkeypatch.setattr("builtins.input", lambda prompt: asked.append(prompt.split()[1]) or "n")
+    scancel.run(["-i", target], Listing)
+    assert asked == [named]

@@ -115,7 +115,7 @@ def _step(request: Request, target: str, controller: Controller) -> int:
     found = _matching(msgspec.structs.replace(request, targets=[job]), controller)
     if not (found or request.filters):
         raise CommandError(f"scancel: error: Invalid job id {target}")
-    chosen = [each for each in found if "interactive" not in request.options or _confirmed(each)]
+    chosen = [each for each in found if "interactive" not in request.options or _confirmed(each, step)]
     return max([_one(request, f"{each.job_id}.{step}", controller) for each in chosen], default=0)
 
 
@@ -283,8 +283,9 @@ def _targets_of(jobs: Iterable[JobInfo]) -> Iterator[str]:
             yield str(job.job_id)
 
 
-def _confirmed(job: JobInfo) -> bool:
-    prompt = f"Cancel job_id={job_id_text(job)} name={job.name} partition={job.partition} [y/n]? "
+def _confirmed(job: JobInfo, step: str = "") -> bool:
+    what = f"step_id={job_id_text(job)}.{step}" if step else f"job_id={job_id_text(job)}"
+    prompt = f"Cancel {what} name={job.name} partition={job.partition} [y/n]? "
     try:
         return input(prompt).strip().lower().startswith("y")
     except EOFError:
