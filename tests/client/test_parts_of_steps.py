@@ -262,3 +262,18 @@ def test_a_place_among_the_nodes_of_no_job_is_refused_before_one_is_made():
 def test_the_warning_of_too_few_tasks_names_the_command_that_was_typed(program, nodes, capsys):
     described({"nodes": nodes, "ntasks": "1"}, "a", [], Voice(program))
     assert capsys.readouterr().err.startswith(f"{program}: Warning: can't run 1 processes")
+
+
+@pytest.mark.parametrize("cards", ["SLURM_GPUS", "SLURM_GPUS_PER_NODE"])
+@pytest.mark.parametrize(("more", "tasks"), [("", 3), ("-N1", 1), ("-n5", 5), ("--ntasks-per-node=2", 6)])
+def test_the_cards_of_a_job_do_not_multiply_the_tasks_of_a_step(monkeypatch, cards, more, tasks):
+    monkeypatch.setenv(cards, "6")
+    (part,) = parts_of(f"--gpus-per-task=1 {more} a", PLAIN)
+    job = described(part.options, "a", [], VOICE)
+    assert step.request_for(job, PLAIN[0], part.options, VOICE).num_tasks == tasks
+
+
+@pytest.mark.parametrize("got", [None, PLAIN])
+def test_cpus_are_typed_for_tasks_or_for_cards(got):
+    with pytest.raises(CommandError, match="exclude each other"):
+        parts_of("-G1 -c2 --cpus-per-gpu=1 a", got)

@@ -84,6 +84,8 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
     Raises CommandError."""
     if (dict(given).get("overlap") or "force").lower() != "force":
         raise CommandError("srun: error: --overlap takes no value but force, which means the same", 255)
+    if dict(given).get("cpus_per_task") and dict(given).get("cpus_per_gpu"):
+        raise CommandError("srun: fatal: --cpus-per-task and --cpus-per-gpu exclude each other")
     given = _meant(given)
     told = _told_by_newer(variables) | dict(_meant(from_environment(variables, OPTIONS)))
     if told.get("distribution") == "plane":

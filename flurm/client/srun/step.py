@@ -18,7 +18,7 @@ from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.names import step_id
 from flurm.client.steps.voice import Voice
 from protocol import messages as wire
-from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag, TaskDistribution
+from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, JobFlag, MessageType, StepFlag, TaskDistribution
 from protocol.errno import Errno
 from protocol.hostlist import difference, expand, fold
 
@@ -119,6 +119,8 @@ def request_for(
     tasks = job.num_tasks
     if tasks == NO_VAL:
         tasks = nodes * per_node if per_node else _uncounted_tasks(got, nodes, options, voice)
+    elif options.get("gpus_per_task") and not (is_alone or per_node or job.bitflags & JobFlag.NTASKS_SET):
+        tasks = min(tasks, _uncounted_tasks(got, nodes, options, voice))  # cards count a job's tasks, not a step's
     asked = wire.StepCreateRequest(
         step_id=step_id(got.job_id), array_task_id=NO_VAL, user_id=os.getuid(), min_nodes=nodes, max_nodes=nodes,
         num_tasks=tasks,
