@@ -277,3 +277,11 @@ def test_the_cards_of_a_job_do_not_multiply_the_tasks_of_a_step(monkeypatch, car
 def test_cpus_are_typed_for_tasks_or_for_cards(got):
     with pytest.raises(CommandError, match="exclude each other"):
         parts_of("-G1 -c2 --cpus-per-gpu=1 a", got)
+
+
+@pytest.mark.parametrize(("line", "cpus", "tasks"), [("--exact", 4, "2"), ("--exact", 8, "4"), ("", 4, "4")])
+def test_a_step_on_fewer_nodes_has_their_tasks_where_all_of_the_jobs_cannot_fit(monkeypatch, line, cpus, tasks):
+    for name, value in {"NTASKS": "4", "NTASKS_PER_NODE": "2", "CPUS_PER_TASK": "2"}.items():
+        monkeypatch.setenv(f"SLURM_{name}", value)
+    got = wire.Allocation(job_id=7, node_list="n[1-2]", node_cnt=2, cpus_per_node=[cpus], cpu_count_reps=[2])
+    assert parts_of(f"-N1 {line} a", [got])[0].options["ntasks"] == tasks

@@ -76,7 +76,9 @@ def within(
     if least.isdecimal() and int(least) > got.node_cnt:
         raise voice.failure(f"Only allocated {got.node_cnt} nodes asked for {least}")
     if tasks and per_node and least.isdecimal() and tasks > per_node * int(least):
-        if "ntasks" not in typed and "nodes" in typed and "ntasks_per_node" in typed:
+        each = 0 if "overcommit" in options else number(options, "cpus_per_task", voice) or 0
+        cannot_fit = tasks * each > sum(sorted(cpus_of(got), reverse=True)[: int(least)])
+        if "ntasks" not in typed and "nodes" in typed and ("ntasks_per_node" in typed or cannot_fit):
             return found | {"ntasks": str(per_node * int(least))}  # the job's count gives way, as in 26.05
         voice.tell(
             f"Warning: can't honor --ntasks-per-node set to {per_node} which doesn't match the requested tasks {tasks} "
