@@ -58,6 +58,11 @@ _ON_ITS_WAY = re.compile(r".+\.\d+-\d+\.tmp|backup-[0-9a-f]{32}\.tar\.gz")
 _ABANDONED_S = 3600
 _ADVICE = "Take another backup; nothing was restored from this one."
 _IF_WRAPPED = "It does not begin as a file of `flurm backup create`: if it was compressed anew or encrypted, undo that."
+_IF_REPACKED = (
+    "If it was unpacked and packed again, its files may be whole. In their folder, run "
+    f"`(echo {_MANIFEST}; find * -type f ! -name {_MANIFEST} | sort -V) | tar czf ../repacked.tar.gz -T -`. "
+    f"Else: {_ADVICE.lower()}"
+)
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -270,7 +275,9 @@ def _files(file: Path) -> Generator[tuple[str, bytes], None, None]:
                 for member in tar:
                     content = _content(file, tar, member)
                     if expected is None:
-                        expected = dict(_manifest(file, content).files) if member.name == _MANIFEST else {}
+                        if member.name != _MANIFEST:
+                            raise DamagedBackup(file, f"it begins with {member.name}, not its manifest", _IF_REPACKED)
+                        expected = dict(_manifest(file, content).files)
                     elif expected.pop(member.name, None) != hashlib.sha256(content).hexdigest():
                         raise DamagedBackup(file, f"{member.name} is not what the manifest says")
                     yield member.name, content
@@ -295,7 +302,7 @@ def _uncompressed(raw: io.BufferedReader) -> io.BufferedIOBase:
 def _content(file: Path, tar: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:
     stream = tar.extractfile(member) if member.isfile() and member.size <= _MEMBER_MAX else None
     if stream is None:
-        raise DamagedBackup(file, f"{member.name} is no file of a backup")
+        raise DamagedBackup(file, f"{member.name} is no file of a backup", _IF_REPACKED)
     return stream.read()
 
 

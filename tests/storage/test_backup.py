@@ -8,6 +8,7 @@ import io
 import json
 import os
 import signal
+import subprocess
 import sys
 import tarfile
 import zlib
@@ -246,6 +247,16 @@ def test_an_archive_that_somebody_changed_is_refused(tmp_path, file, change, pro
     with pytest.raises(StorageError, match=problem):
         backup.restore(file, tmp_path / "elsewhere")
     assert [path.name for path in (tmp_path / "elsewhere").iterdir()] == ["lock"]
+
+
+@pytest.mark.parametrize("packed", [".", "*", "snapshot manifest.json blobs/*", "manifest.json snapshot blobs"])
+def test_who_has_packed_a_backup_anew_is_told_a_way_that_works(tmp_path, file, packed):
+    (folder := tmp_path / "unpacked").mkdir()
+    subprocess.run(f"tar xf ../{file.name} && tar czf ../{file.name} {packed}", shell=True, cwd=folder, check=True)
+    with pytest.raises(backup.DamagedBackup, match="unpacked") as refusal:
+        backup.check(file)
+    subprocess.run(str(refusal.value).split("`")[1], shell=True, cwd=folder, check=True)
+    assert backup.restore(tmp_path / "repacked.tar.gz", tmp_path / "elsewhere").jobs == 6
 
 
 def test_nothing_is_restored_under_a_running_controller_or_over_a_state_unless_forced(tmp_path, source, file):
