@@ -53,6 +53,8 @@ class NodeManagerCalls(Part):
         """Ask a node daemon to register, step by step, and say where it fails and what to do."""
         cluster = self._cluster
         node = cluster.nodes.get(name)
+        if node is None and ("[" in name or "," in name):
+            raise Refused(f"{name} is a list: name one node at a time")
         if node is None:
             near = difflib.get_close_matches(name, cluster.nodes, 1)
             hint = f"; did you mean {near[0]}?" if near else ""

@@ -78,6 +78,7 @@ def test_a_node_is_asked_to_register_and_an_unknown_one_has_the_nearest_name(con
     assert "It answers" in said and "It has registered" in said
     wrong = flurm("nodes", "register-test", name + "x", config=config)
     assert (wrong.returncode, f"did you mean {name}?" in wrong.stderr) == (1, True)
+    assert "one node at a time" in flurm("nodes", "register-test", "n[1-2]", config=config).stderr
 
 
 @thorough_only
