@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 
 from flurm.bridge.task_lists import as_written, ranges, task_ids
 from flurm.client.texts import amount
@@ -13,6 +14,7 @@ from protocol.messages import JobInfo
 __all__ = [
     "base",
     "first_node",
+    "ids_in",
     "is_over",
     "is_pending",
     "job_id_text",
@@ -54,6 +56,11 @@ def is_pending(job: JobInfo) -> bool:
 def is_over(job: JobInfo) -> bool:
     """Whether it has ended, and nothing of it is left on its nodes."""
     return base(job) > JobState.SUSPENDED and not job.job_state & JobStateFlag.COMPLETING
+
+
+def ids_in(text: str) -> list[str]:
+    """Those of `17,18_[1,3]`. A list of tasks that is cut off stays one word: its numbers are no jobs."""
+    return re.findall(r"(?:\[[^]]*\]?|[^,\[])+", text)
 
 
 def job_id_text(job: JobInfo) -> str:

@@ -116,3 +116,8 @@ def test_the_question_names_what_would_be_cancelled(monkeypatch, target, named):
     monkeypatch.setattr("builtins.input", lambda prompt: asked.append(prompt.split()[1]) or "n")
     scancel.run(["-i", target], Listing)
     assert asked == [named]
+
+
+def test_an_id_that_squeue_has_cut_off_is_refused_as_it_was_typed():
+    with pytest.raises(CommandError, match=r"Invalid job id 7_\[1,3,8$"):
+        cancelled("5,7_[1,3,8")

@@ -18,7 +18,7 @@ from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hostfiles import names_in
-from flurm.client.jobs import job_id_text, on_node, ranges, task_ids
+from flurm.client.jobs import ids_in, job_id_text, on_node, ranges, task_ids
 from flurm.client.options import Argument, flag, parse, says_no, takes
 from flurm.client.squeue.arrays import narrowed
 from flurm.core.jobs.targets import parse_target
@@ -178,7 +178,7 @@ def _from_environment() -> dict[str, str | None]:
 
 def _split(operand: str) -> list[str]:
     """One that names nothing, as an unset variable does, is kept to be refused: without it a filter means all jobs."""
-    return [word for word in re.split(r",(?![^\[]*\])", operand) if word] or [operand]
+    return ids_in(operand) or [operand]
 
 
 def _check_state(words: str) -> None:

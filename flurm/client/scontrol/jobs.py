@@ -14,7 +14,7 @@ import msgspec
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.job_names import own_id
-from flurm.client.jobs import is_over, task_ids
+from flurm.client.jobs import ids_in, is_over, task_ids
 from flurm.client.scontrol.pairs import at_most_one
 from flurm.client.scontrol.update import Change, empty_job_change
 from flurm.client.shortened import Word
@@ -191,7 +191,7 @@ _MOST_IN_RANGE = 10_000
 def _listed(text: str) -> list[str]:
     """`17,18_[1-3,5],[20-22]`: each job by itself, the tasks of an array together."""
     found: list[str] = []
-    for word in re.findall(r"(?:\[[^]]*\]?|[^,\[])+", text):
+    for word in ids_in(text):
         span = re.fullmatch(r"\[(\d{1,10})-(\d{1,10})\]", word, re.ASCII)
         if span and 0 <= int(span[2]) - int(span[1]) < _MOST_IN_RANGE:
             found += map(str, range(int(span[1]), int(span[2]) + 1))
