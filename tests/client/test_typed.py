@@ -23,6 +23,7 @@ DIFFERENT = {
     "sbatch --priority=x": "and not left out",
     "sbatch --nodelist=n[1": "a list without its end is refused",
     "sbatch --partition=": "the default partition, as under 26.05",
+    r"#SBATCH --comment=a\ b": "a blank behind a backslash belongs to the word, as under 26.05",
     "sbatch -w n[1-3] -N 2": "any two of them, as under 26.05",
     **{f"sbatch --cpu-freq={each}": GOVERNED for each in ("high", "medium", "highm1", "2400000")},
     "SBATCH_CPU_FREQ_REQ=high sbatch": GOVERNED,
