@@ -107,7 +107,7 @@ def test_a_founder_that_is_added_is_said_to_be_told_only_where_it_is(tmp_path, m
     try:
         for name in NAMES:
             three.start_again(name)
-        until(lambda: three.leader("c1"))
+        until(lambda: status(three, "c1").commit_index)  # a leader changes no members before its first commit
         with monkeypatch.context() as meanwhile:
             meanwhile.setattr(membership, "_refusal", lambda *_: (RejectReason.TRANSFERRING, ""))
             assert refusal() == "add it again in a moment"
