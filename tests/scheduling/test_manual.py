@@ -1,4 +1,4 @@
-"""The recipes of docs/scheduling.md, as they stand there, on a real cluster."""
+"""The recipes of docs/scheduling.md, as they stand there, and what it says is shown, on a real cluster."""
 
 import os
 import re
@@ -88,3 +88,13 @@ def test_criu_does_that_for_a_program_that_cannot(office):
         pytest.skip("there is no criu that works with this kernel")
     program = f"sh -c 'for i in {' '.join(PIECES)}; do echo $i; sleep 1; done'"
     assert interrupted(office, blocks("bash")[1], program, "root", "program.{}") == "".join(PIECES)
+
+
+def test_a_job_that_waits_with_a_range_of_nodes_is_shown_with_the_range_that_it_asked_for():
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    with Office(Cast("embedded", controller="flurm")) as office:
+        office.does(SHELL + "job first -N2 --exclusive; job range -N1-3")
+        shows(office, "queue", "range PENDING Resources")
+        assert office.does("squeue -h -n range -o %D") == "1\n"
+        assert "NumNodes=1-3" in office.does(SHELL + "scontrol show job $(id_of range)").split()
