@@ -6,6 +6,7 @@ CI repeats itself, so that what it says is about the change; everywhere else pro
 
 import gc
 import os
+import signal
 import sys
 from collections.abc import Generator, Iterator
 
@@ -56,3 +57,11 @@ def _log_as_before() -> Iterator[None]:
     LEVELS.level = level
     LEVELS.modules.clear()
     structlog.configure(**config)
+
+
+@pytest.fixture(autouse=True)
+def _ctrl_c() -> Iterator[None]:
+    """Heard, here and in children: a shell ignores it for tests that it runs in the background."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)

@@ -12,7 +12,7 @@ from flurm.api import backlog
 @pytest.mark.parametrize("timeout", [None, 100])
 def test_ctrl_c_that_the_kernel_gives_to_another_thread_ends_the_wait_for_a_result(monkeypatch, timeout):
     monkeypatch.setattr(backlog, "AWAKE_S", 0.005)
-    future, before = backlog.Call(b"", b"").future, signal.signal(signal.SIGINT, signal.default_int_handler)
+    future = backlog.Call(b"", b"").future
     too_late = threading.Timer(5, future.cancel)
     other = threading.Timer(0.03, lambda: signal.pthread_kill(threading.get_ident(), signal.SIGINT))
     try:
@@ -20,7 +20,6 @@ def test_ctrl_c_that_the_kernel_gives_to_another_thread_ends_the_wait_for_a_resu
             too_late.start(), other.start(), future.result(timeout)
     finally:
         too_late.cancel()
-        signal.signal(signal.SIGINT, before)
     assert not future.done()
 
 

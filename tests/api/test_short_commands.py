@@ -27,9 +27,6 @@ def site(monkeypatch):
     monkeypatch.setattr(submitting, "submit", lambda *_: (7, []))
     monkeypatch.setattr(following, "show_output", interrupted)
     monkeypatch.setattr(following, "end_of", interrupted)
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, before)
 
 
 def test_a_second_ctrl_c_does_not_save_the_job(monkeypatch):

@@ -316,16 +316,7 @@ def test_nodes_join_while_new_certificates_are_copied_one_file_after_the_other(t
         assert joins(head)
 
 
-@pytest.fixture
-def ctrl_c():
-    """Heard, here and in children: a shell ignores it for tests that it runs in the background."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, before)
-
-
 @thorough_only
-@pytest.mark.usefixtures("ctrl_c")
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, -signal.SIGTERM), (signal.SIGINT, 1)])
 def test_a_node_that_waits_for_the_key_ends_when_it_is_told_to(controller, tmp_path, number, status):
     claims = msgspec.structs.replace(
@@ -338,7 +329,6 @@ def test_a_node_that_waits_for_the_key_ends_when_it_is_told_to(controller, tmp_p
     assert not list((tmp_path / "state").iterdir())
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_a_key_that_is_on_its_way_is_kept_in_spite_of_ctrl_c(controller, tmp_path, monkeypatch):
     token, send = JoinTokens(controller.system).create(), messages.send
 
