@@ -33,11 +33,17 @@ file alice stays.sh
     trap '' TERM
     echo ready
     while :; do sleep 0.1; done
+# A busy machine makes the wait longer, never shorter.
+file alice timed-cancel.sh
+    #!/bin/bash
+    began_ms=$(date +%s%3N)
+    scancel $1
+    while [ "$(squeue -h -t all -j $1 -o %T)" = COMPLETING ]; do sleep 0.1; done
+    took_ms=$(($(date +%s%3N) - began_ms))
+    if ((took_ms > 3500)); then echo it had its time; else echo it had $took_ms ms; fi
 A = alice: sbatch stays.sh
 until ready in alice: cat slurm-$A.out
-alice: scancel $A
-alice: sleep 2; squeue -h -t all -j $A -o %T
-until CANCELLED in root: squeue -h -t all -j $A -o %T
+alice: ./timed-cancel.sh $A; squeue -h -t all -j $A -o %T
 
 ## licenses
 A = alice: sbatch -L lic:2 --wrap 'sleep 60'
