@@ -14,6 +14,7 @@ from tests.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
 FAILED = "burst_buffer/lua: slurm_bb_{}: no luck"
+LOST_TEARDOWN = re.compile(r"teardown for JobId=\d+ terminated by slurmctld")
 
 
 def without_what_differs(text: str) -> str:
@@ -118,13 +119,25 @@ def story(release: str, flurm: bool) -> dict[str, str]:
     return {name: without_what_differs(str(each)) for name, each in seen.items()}
 
 
+def story_of_slurmctld(release: str) -> dict[str, str]:
+    """Told anew where slurmctld, which kills the scripts of a job that is cancelled, has hit the job's teardown too:
+    it then keeps the buffer."""
+    try:
+        return story(release, flurm=False)
+    except AssertionError as stuck:
+        if not LOST_TEARDOWN.search(str(stuck)):
+            raise
+    return story(release, flurm=False)
+
+
 @thorough_only
 @pytest.mark.parametrize("release", RELEASES)
 def test_data_are_staged_in_and_out_as_under_slurmctld(release):
     if reason := roots.missing():
         pytest.skip(reason)
-    with ThreadPoolExecutor(2) as both:
-        of_flurm, of_slurm = both.map(story, (release, release), (True, False))
-    assert of_flurm == of_slurm
+    with ThreadPoolExecutor(1) as beside:
+        theirs = beside.submit(story_of_slurmctld, release)
+        of_flurm = story(release, flurm=True)
+    assert of_flurm == theirs.result()
     assert "setup 1001 1001 fast 6291456,data_in," in of_flurm["first"] and "/fast/" in of_flurm["first"]
     assert "data_out" in of_flurm["running"] and "data_out" not in of_flurm["running, in a hurry"]
