@@ -220,9 +220,8 @@ class Steps(GenServer[NodeEnvironment]):
         """A file that is sent to a job's /tmp goes to the one that the job sees."""
         order = json.loads(text)
         if "for_job" in order and (bases := self.system.env.settings.private_dirs):
-            job_id = _part_here(order["for_job"], order["uid"], state)
             try:
-                order["private"] = state.launcher.private_places(job_id, order["uid"], order["gid"], bases)
+                order["private"] = state.launcher.private_places(order["for_job"], order["uid"], order["gid"], bases)
             except OSError:
                 return False
         return state.launcher.hand_over(json.dumps(order), handles)

@@ -4,9 +4,14 @@ import errno
 import os
 import stat
 import time
+from types import SimpleNamespace
 
 import pytest
 
+from actors.node_daemon import bcast
+from actors.node_daemon import messages as m
+from actors.node_daemon.exchange import code
+from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.constants import BroadcastFlag, MessageType
 from protocol.credential import sbcast_credential
@@ -72,3 +77,18 @@ def test_only_who_has_a_controllers_word_for_it_sends_files(cluster):
     assert send(cluster, b"x", cred=signed(cluster, ago_s=700)) == INVALID
     assert send(cluster, b"x", cred=SbcastCredential()) == INVALID
     assert send(cluster, b"x", uid=4711) == Errno.ESLURM_USER_ID_MISSING
+
+
+def test_a_file_is_refused_where_nobody_says_whose_private_folders_it_is_for():
+    def away(*_):
+        raise rpc.Unreachable("no controller answers")
+
+    env = SimpleNamespace(
+        authority=SimpleNamespace(believes_launches=True),
+        settings=SimpleNamespace(node_name="n1", private_dirs={"/tmp": "/local"}),
+        controllers=SimpleNamespace(call=away),
+    )
+    knows_no_job = SimpleNamespace(env=env, call=lambda _, asked, _s: {m.PartOf(7, 0): 7, m.OwnerOf(7): None}[asked])
+    credential = SbcastCredential(expiration=int(time.time() + 600), job_id=7, nodes="n1")
+    block = SimpleNamespace(record=FileBcast(fname="/tmp/sent", cred=credential))
+    assert bcast.take_block(block, knows_no_job) == code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
