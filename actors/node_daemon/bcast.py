@@ -12,22 +12,19 @@ import time
 import structlog
 
 from actors.node_daemon import messages as m
+from actors.node_daemon import wanted
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.errands import have_done
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Response, code
 from flurm.bridge import users
-from flurm.net import rpc
 from flurm.node.bcast import file_in
 from flurm.node.filenames import LONGEST_NAME
 from flurm.node.spec import StepKey
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential
-from protocol.constants import NO_VAL, BroadcastFlag, Compression, MessageType
+from protocol.constants import BroadcastFlag, Compression
 from protocol.credential import open_sbcast_credential
 from protocol.errno import Errno
-from protocol.errors import ProtocolError
 from protocol.hostlist import HostlistError, contains
-from protocol.messages import AllocationInfoRequest, AllocationList
-from protocol.messages.common import StepId
 from protocol.messages.credentials import SbcastCredential
 from protocol.messages.launch import FileBcast
 
@@ -60,11 +57,11 @@ def take_block(exchange: Exchange, system: NodeSystem) -> Response:
     settings, identity = system.env.settings, credential.id
     step = StepKey(credential.job_id or credential.step.job_id, 0, credential.step_id or credential.step.step_id)
     uid, gid = identity.uid or credential.uid, identity.gid or credential.gid
-    try:
-        part = _part_here(step.job_id, uid, system) if settings.private_dirs else step.job_id
-    except (rpc.Unreachable, ProtocolError, HostlistError) as error:
-        log.error("no word on whose folders a file is for", job=step.job_id, reason=str(error))
+    part = _whose_folders(step.job_id, uid, system) if settings.private_dirs else step.job_id
+    if part is None:
         return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+    if part == wanted.NO_PART:
+        return code(Errno.ESLURMD_CREDENTIAL_REVOKED)
     order = {
         "do": "write",
         "for_job": part,
@@ -84,19 +81,15 @@ def take_block(exchange: Exchange, system: NodeSystem) -> Response:
     return code(have_done(order, system, record.block)[0])
 
 
-def _part_here(job_id: int, uid: int, system: NodeSystem) -> int:
+def _whose_folders(job_id: int, uid: int, system: NodeSystem) -> int | None:
     """The job whose private folders a file goes to: a credential names the first part of a heterogeneous job for all.
 
-    A block may be here before this node has heard of its own part; then a controller is asked.
+    A block may be here before this node has heard of its own part; then it is as `wanted.part_on_this_node` says.
     """
     known: int = system.call(m.STEPS, m.PartOf(job_id, uid), CALL_TIMEOUT_S)
     if system.call(m.STEPS, m.OwnerOf(known), CALL_TIMEOUT_S) is not None:
         return known
-    asked = AllocationInfoRequest(job_id, StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL))
-    answer = system.env.controllers.call(MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).body
-    parts = answer.msg if isinstance(answer, AllocationList) else []
-    here = (part for part in parts if contains(part.node_list or "", system.env.settings.node_name))
-    return next((part.job_id or part.step_id.job_id for part in here), job_id)
+    return wanted.part_on_this_node(job_id, system)
 
 
 def _proven(exchange: Exchange, system: NodeSystem) -> SbcastCredential | None:

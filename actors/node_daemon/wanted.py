@@ -1,4 +1,4 @@
-"""Launches that have lain: whether their job still has this node.
+"""Whether a job has this node, for launches that have lain and for files that come before their job.
 
 A daemon that hangs is given up, and its jobs run elsewhere; when it wakes, their launches are still in its sockets. So
 what is older than `FRESH_S` when its turn comes is not begun before a controller has been asked. Ages are taken on this
@@ -13,7 +13,7 @@ import msgspec
 import structlog
 
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import return_code
+from actors.node_daemon.controllers import refusal, return_code
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange
 from flurm.bridge.nodes.answers import TOO_SLOW
@@ -24,13 +24,14 @@ from flurm.threads import helper
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.hostlist import HostlistError, expand
-from protocol.messages import Allocation, AllocationInfoRequest
+from protocol.hostlist import HostlistError, contains, expand
+from protocol.messages import Allocation, AllocationInfoRequest, AllocationList
 from protocol.messages.common import StepId
 
-__all__ = ["FRESH_S", "begin", "has_this_node"]
+__all__ = ["FRESH_S", "NO_PART", "begin", "has_this_node", "part_on_this_node"]
 
 FRESH_S = 1.0
+NO_PART = 0
 _KEPT_S = 600.0
 """A controller that is back later than that misses the job when this node registers."""
 _RUNS_NOWHERE = (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_PENDING, Errno.ESLURM_ALREADY_DONE)
@@ -76,15 +77,39 @@ def begin(request: m.Launch | m.Prepare, job_id: int, exchange: Exchange, system
 def has_this_node(job_id: int, system: NodeSystem) -> bool | None:
     """What the controller in charge says; None where none does. That may be of a later run: before one comes here the
     node is told to end the earlier, whose launches are void from then on."""
-    asked = AllocationInfoRequest(job_id, StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL))
     try:
-        answer = system.env.controllers.call(MessageType.REQUEST_JOB_ALLOCATION_INFO, asked)
+        answer = _ask(MessageType.REQUEST_JOB_ALLOCATION_INFO, job_id, system)
         if isinstance(answer.body, Allocation):
             return system.env.settings.node_name in expand(answer.body.node_list or "")
     except (rpc.Unreachable, ProtocolError, HostlistError) as error:
         log.info("no word on a late launch", job=job_id, reason=str(error))
         return None
     return False if return_code(answer) in _RUNS_NOWHERE else None
+
+
+def part_on_this_node(job_id: int, system: NodeSystem) -> int | None:
+    """The id of the job's part that has this node, else `NO_PART`; None where no controller says. A plain job is its
+    own only part, and so is one that is named by another than its first."""
+    try:
+        answer = _ask(MessageType.REQUEST_HET_JOB_ALLOC_INFO, job_id, system)
+        if isinstance(answer.body, AllocationList):
+            here = (part for part in answer.body.msg if contains(part.node_list or "", system.env.settings.node_name))
+            return next((part.job_id or part.step_id.job_id for part in here), NO_PART)
+    except (rpc.Unreachable, ProtocolError, HostlistError) as error:
+        log.error("no word on the parts of a job", job=job_id, reason=str(error))
+        return None
+    number = return_code(answer)
+    if number == Errno.ESLURM_NOT_HET_JOB_LEADER:
+        return job_id
+    if number in _RUNS_NOWHERE:
+        return NO_PART
+    log.error("no word on the parts of a job", job=job_id, reason=refusal(number))
+    return None
+
+
+def _ask(msg_type: MessageType, job_id: int, system: NodeSystem) -> rpc.Answer:
+    asked = AllocationInfoRequest(job_id, StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL))
+    return system.env.controllers.call(msg_type, asked)
 
 
 def _word_at_last(job_id: int, system: NodeSystem) -> bool | None:

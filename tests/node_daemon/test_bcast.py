@@ -13,10 +13,12 @@ from actors.node_daemon import messages as m
 from actors.node_daemon.exchange import code
 from flurm.net import rpc
 from protocol.auth import Signer
+from protocol.codec import decode_body, encode_body
 from protocol.constants import BroadcastFlag, MessageType
 from protocol.credential import sbcast_credential
 from protocol.errno import Errno
-from protocol.messages.common import UserIdentity
+from protocol.messages import Allocation, AllocationList, ReturnCode
+from protocol.messages.common import StepId, UserIdentity
 from protocol.messages.credentials import SbcastCredential
 from protocol.messages.launch import FileBcast
 from protocol.versions import Version
@@ -79,16 +81,44 @@ def test_only_who_has_a_controllers_word_for_it_sends_files(cluster):
     assert send(cluster, b"x", uid=4711) == Errno.ESLURM_USER_ID_MISSING
 
 
-def test_a_file_is_refused_where_nobody_says_whose_private_folders_it_is_for():
-    def away(*_):
-        raise rpc.Unreachable("no controller answers")
+def parts(version, **ids_by_nodes):
+    """A list of parts as a node reads it: since 25.11 the id is in another place."""
+    told = [Allocation(job_id=own, step_id=StepId(job_id=own), node_list=nodes) for nodes, own in ids_by_nodes.items()]
+    kind = MessageType.RESPONSE_HET_JOB_ALLOCATION
+    return decode_body(kind, encode_body(kind, AllocationList(told), version), version)
 
+
+@pytest.mark.parametrize(
+    ("word", "number", "written_for"),
+    [
+        (parts(Version.V24_11, n2=7, n1=8), 0, [8]),
+        (parts(Version.V26_05, n2=7, n1=8), 0, [8]),
+        (parts(Version.V24_11, n1=7), 0, [7]),
+        (ReturnCode(Errno.ESLURM_NOT_HET_JOB_LEADER), 0, [7]),
+        (parts(Version.V24_11, n2=7), Errno.ESLURMD_CREDENTIAL_REVOKED, []),
+        (ReturnCode(Errno.ESLURM_ALREADY_DONE), Errno.ESLURMD_CREDENTIAL_REVOKED, []),
+        (ReturnCode(errno.EAGAIN), Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, []),
+        (None, Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, []),
+    ],
+    ids=["second part", "second part, 26.05", "plain", "named by itself", "elsewhere", "ended", "busy", "away"],
+)
+def test_a_file_that_comes_before_its_job_goes_where_a_controller_says_or_nowhere(
+    monkeypatch, word, number, written_for
+):
+    def call(*_):
+        if word is None:
+            raise rpc.Unreachable("no controller answers")
+        return SimpleNamespace(body=word)
+
+    orders = []
+    monkeypatch.setattr(bcast, "have_done", lambda order, *_: orders.append(order) or (0,))
     env = SimpleNamespace(
         authority=SimpleNamespace(believes_launches=True),
         settings=SimpleNamespace(node_name="n1", private_dirs={"/tmp": "/local"}),
-        controllers=SimpleNamespace(call=away),
+        controllers=SimpleNamespace(call=call),
     )
     knows_no_job = SimpleNamespace(env=env, call=lambda _, asked, _s: {m.PartOf(7, 0): 7, m.OwnerOf(7): None}[asked])
     credential = SbcastCredential(expiration=int(time.time() + 600), job_id=7, nodes="n1")
     block = SimpleNamespace(record=FileBcast(fname="/tmp/sent", cred=credential))
-    assert bcast.take_block(block, knows_no_job) == code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+    assert bcast.take_block(block, knows_no_job) == code(number)
+    assert [order["for_job"] for order in orders] == written_for
