@@ -21,6 +21,9 @@ settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.ge
 settings.load_profile("flurm")
 # past `capsys`: what a thread of an earlier test logs at its end is not what a command under test has printed
 structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stdout__))
+# a drawn traceback holds its thread for seconds on a busy machine, and peers take that for silence
+_PLAIN = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=structlog.dev.plain_traceback)
+structlog.configure(processors=[*structlog.get_config()["processors"][:-1], _PLAIN])
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
