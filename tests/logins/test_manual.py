@@ -83,7 +83,7 @@ def test_a_login_is_listed_counted_suspended_and_ended_with_its_job(site, job):
     site.say(f"scancel {job}")
     site.until("squeue -h", "")
     assert site.run("pgrep -u alice -r S,R,T").stdout == ""
-    about_a_second = "grep -cE 'COMPLETED.00:0(0.[4-9]|1.[0-4])'"
+    about_a_second = "grep -cE 'COMPLETED.00:0(0.[4-9]|1.[0-4]|0:01$)'"  # a whole one has no fraction
     site.until(f"{PROGRAMS}/flurm sacct -nP -j {job}.extern -o state,totalcpu | {about_a_second}", "1")
 
 
