@@ -11,7 +11,7 @@ from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.defaults import misses_its_deadline, time_limit_of, with_usual_memory
 from flurm.core.nodes import reboots
 from flurm.core.places import licenses
-from flurm.core.places.names import compress, expand
+from flurm.core.places.names import BadNodeList, compress, expand
 from flurm.core.places.placement import wanted_of
 from flurm.core.places.wanted import takes_whole_nodes
 from flurm.core.policy import tres
@@ -34,6 +34,7 @@ MOST_COUNTED = 1000
 """A page asks about hundreds of jobs at once."""
 MOST_SECONDS = 600
 """What is further away is told by the calendar."""
+_TOO_FEW_NODES = (Reason.BAD_CONSTRAINTS, Reason.PARTITION_CONFIG, Reason.PARTITION_NODE_LIMIT)
 
 
 def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int) -> str:
@@ -176,6 +177,8 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
         if all(node is not None and _serves_after_a_reboot(cluster, node, now_s) for node in nodes):
             return f"needs nodes that reboot first: {verdict.missing}"
         return f"needs nodes that are out of service: {verdict.missing}"
+    if verdict.reason in _TOO_FEW_NODES and (gone := _named_in_vain(cluster, job)):
+        return f"cannot start as it is: it asks for {gone}"
     if verdict.leaving:
         return f"starts as soon as the nodes are rid of {counted(len(verdict.leaving), 'job')} told to leave"
     if verdict.reason is Reason.RESERVATION:
@@ -192,6 +195,20 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
     if _stays_ahead(cluster, verdict):
         return f"would run into reservation {other.name}, which stays {counted(minutes, 'minute')} ahead{hint}"
     return f"would run into reservation {other.name}, from {on_the_wall(window[0])} to {_with_zone(window[1])}{hint}"
+
+
+def _named_in_vain(cluster: Cluster, job: Job) -> str | None:
+    """Those of the nodes that it requires which have been deleted, or else those outside its partition."""
+    text = job.spec.required_nodes or ""
+    try:
+        named = cluster.node_order if text.upper() == "ALL" else tuple(dict.fromkeys(expand(text)))
+    except BadNodeList:
+        return None
+    if deleted := [name for name in named if name not in cluster.nodes]:
+        return f"{compress(deleted)}, which the cluster no longer has"
+    if outside := cluster.mask_of(named) & ~cluster.partitions[job.partition].node_mask:
+        return f"{compress(cluster.names_in(outside))}, which partition {job.partition} does not have"
+    return None
 
 
 def _serves_after_a_reboot(cluster: Cluster, node: Node, now_s: int) -> bool:

@@ -109,6 +109,34 @@ def test_a_job_whose_node_was_deleted_since_the_last_pass_is_told_so():
     assert "that the cluster no longer has" in why(site.cluster, job, {}, site.now_s)
 
 
+@pytest.mark.parametrize(
+    ("change", "said"),
+    [
+        (c.DeleteNodes(0, "n[2-3]", now_s=0), "the cluster no longer has"),
+        (c.UpdatePartition(0, "debug", changes={"nodes": "n1"}, now_s=0), "partition debug does not have"),
+    ],
+    ids=["deleted", "out of the partition"],
+)
+@pytest.mark.parametrize(
+    ("cpus", "nodes", "named", "gone"), [(1, 1, "n2", "n2"), (2, 2, "n[1-2]", "n2"), (6, 3, "n[1-3]", "n[2-3]")]
+)
+def test_a_job_is_told_which_of_the_nodes_that_it_names_are_gone(change, said, cpus, nodes, named, gone):
+    site = Site(nodes=3)
+    job = site.run(cpus, required_nodes=named, min_nodes=nodes, begin_s=site.now_s + 60)
+    site.do(change.with_(now_s=site.now_s))
+    site.wait(60)
+    assert site.why(job) == f"Job {job} cannot start as it is: it asks for {gone}, which {said}."
+
+
+@pytest.mark.parametrize("named", ["n[1-2]", "ALL"])
+def test_a_job_that_lacks_something_else_is_not_told_of_the_nodes_that_it_names(named):
+    site = Site()
+    job = site.run(4, required_nodes=named, min_nodes=2, begin_s=site.now_s + 60)
+    site.do(c.UpdatePartition(0, "debug", changes={"max_cpus_per_node": 1}, now_s=site.now_s))
+    site.wait(60)
+    assert site.why(job).endswith("it asks for 4 CPUs, and partition debug gives 2.")
+
+
 def test_idle_cpus_are_told_to_be_reserved_and_a_job_in_a_reservation_is_told_of_its_own():
     site = Site()
     site.reserve(nodes="n2")
