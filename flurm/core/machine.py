@@ -44,7 +44,7 @@ class Version(msgspec.Struct, frozen=True):
     migrate: Callable[[Cluster], Cluster] = _as_it_is
 
 
-VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
+VERSIONS: dict[int, Version] = {1: Version(), 2: Version(), 3: Version()}
 """By number, without gaps. Version 1 is `flurm.core.apply.RULES` alone; in version 2 these ask for it:
 
 - a dependency that has failed stays so when the job that it is about is forgotten (`flurm.core.jobs.dependencies`);
