@@ -13,18 +13,25 @@ decides what comes next.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable
 from typing import Any, Protocol
 
 CATCH_UP_S = 30.0
 SWITCH_S = 10.0
+LATE_RESULT_S = 60.0
+"""How long to poll a member's release after a request to change it got no reply."""
 POLL_S = 0.1
 BACK = {"upgrade": "rollback"}
 
 
 class MemberFailed(Exception):
     """A controller does not do what it is asked, or does not answer; the text says which and why."""
+
+
+class OutcomeUnknown(MemberFailed):
+    """A request got no reply. The controller may have executed it, or may still do so."""
 
 
 class RollingFailed(Exception):
@@ -58,6 +65,11 @@ class Rolling:
         self._done: list[str] = []
         self._there: list[str] = []
         """Those that need not change over."""
+        self._target = ""
+        self._initial: dict[str, str] = {}
+        """The release that each member ran before it was asked to change."""
+        self._unanswered: set[str] = set()
+        """Members whose last request has an unknown outcome."""
 
     def check(self, where: str) -> None:
         """Whether every member could go to the release. Raises RollingFailed."""
@@ -95,6 +107,7 @@ class Rolling:
         self._through("rollback", "")
 
     def _leave_alone(self, status: dict[str, Any], version: str) -> None:
+        self._target = version
         self._there = [row["member"] for row in status["members"] if row["release"] == version]
         for name in self._there:
             self._say(f"{name} runs release {version} already")
@@ -102,7 +115,7 @@ class Rolling:
     def _through(self, what: str, where: str) -> None:
         try:
             while (member := self._next()) is not None:
-                self._say(f"{member}: {self._cluster.run(member, what, where)}")
+                self._change_release(member, what, where, self._target)
                 self._done.append(member)
                 self._await_caught_up(member)
         except MemberFailed as error:
@@ -115,6 +128,27 @@ class Rolling:
             )
             raise
 
+    def _change_release(self, member: str, what: str, where: str, version: str) -> None:
+        """Bring a member to `version`. If the request gets no reply, poll for its result. Raises MemberFailed."""
+        self._unanswered.discard(member)
+        try:
+            self._say(f"{member}: {self._cluster.run(member, what, where)}")
+        except OutcomeUnknown as error:
+            self._say(f"{error}; waiting up to {LATE_RESULT_S:g} s for the {what} to finish")
+            deadline_s = self._now_s() + LATE_RESULT_S
+            while self._release_of(member) != version:
+                if self._now_s() > deadline_s:
+                    self._unanswered.add(member)
+                    raise
+                self._sleep(POLL_S)
+            self._say(f"{member}: release {version} runs")
+
+    def _release_of(self, member: str) -> str:
+        """Return the release that a member reports, or "?" if it cannot be reached."""
+        with contextlib.suppress(MemberFailed):
+            return str(_row(self._cluster.status(), member).get("release", "?"))
+        return "?"
+
     def _next(self) -> str | None:
         """The member whose turn it is; leadership is moved away from it where it leads. None: all are done."""
         status = self._cluster.status()
@@ -122,6 +156,7 @@ class Rolling:
         over = self._done + self._there
         left = [name for name in names if name not in over]
         _check_all_answer(status)
+        self._initial |= {name: _row(status, name)["release"] for name in left}
         if not left:
             return None
         followers = [name for name in left if name != leader]
@@ -160,15 +195,22 @@ class Rolling:
         self._say(f"failed: {why}")
         if what not in BACK:
             return f"{why}; back on the release before: {', '.join(self._done) or 'none'}; see `flurm cluster status`"
-        stuck = []
-        for member in reversed(self._done):
-            try:
-                self._say(f"{member}: {self._cluster.run(member, BACK[what])}")
-            except MemberFailed as error:
-                self._say(f"{member}: {error}")
-                stuck.append(member)
-        if stuck:
-            return f"{why}; not back on the release before: {', '.join(stuck)}: `flurm upgrade --rollback` there"
+        problems = []
+        not_confirmed = [name for name in self._initial if name not in self._done]
+        for member in (*not_confirmed, *reversed(self._done)):
+            if member in self._done or self._release_of(member) == self._target:
+                try:
+                    self._change_release(member, BACK[what], "", self._initial[member])
+                except MemberFailed as error:
+                    self._say(str(error))
+                    problems.append(f"{member} may still run release {self._target}")
+            elif member in self._unanswered:
+                problems.append(f"{member} may still switch to release {self._target}")
+        if problems:
+            return (
+                f"{why}; the rollback is incomplete: {', '.join(problems)}. Check `flurm cluster status`, then repeat "
+                "the upgrade or run `flurm upgrade --cluster --rollback`"
+            )
         others = f" but {', '.join(self._there)}" if self._there else ""
         return f"{why}; all controllers that answer{others} run the release before"
 

@@ -8,10 +8,11 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import evaluate, read_config, show_result
+from flurm.cli.common import NoAnswer, NotRunning, evaluate, read_config, show_result
 from flurm.cli.main import config_option
-from flurm.cli.rolling import MemberFailed, Rolling, RollingFailed
+from flurm.cli.rolling import MemberFailed, OutcomeUnknown, Rolling, RollingFailed
 from flurm.config import Config
+from flurm.console.fleet import REJECTED
 from flurm.console.refused import Refused
 from flurm.console.releases import DIRECTORY
 
@@ -40,11 +41,21 @@ def command(config_path: Path | None, whole_cluster: bool, rollback: bool, dry_r
     where = place_of(release or "", Path(config.state_dir) / DIRECTORY)
     if whole_cluster:
         _roll(Rolling(_Running(config), click.echo), where, rollback, dry_run)
-    elif rollback:
-        show_result(config, "releases.rollback()", False, timeout_s=TIMEOUT_S)
+    elif dry_run:
+        show_result(config, f"releases.plan({where!r})", False, timeout_s=TIMEOUT_S)
     else:
-        call = "plan" if dry_run else "upgrade"
-        show_result(config, f"releases.{call}({where!r})", False, timeout_s=TIMEOUT_S)
+        _switch_local(config, "releases.rollback()" if rollback else f"releases.upgrade({where!r})")
+
+
+def _switch_local(config: Config, expression: str) -> None:
+    """Change the release of the local controller. A timeout ends only the wait, not the change."""
+    try:
+        show_result(config, expression, False, timeout_s=TIMEOUT_S)
+    except click.ClickException as error:
+        if isinstance(error, NoAnswer) or error.message.startswith("no result in"):
+            reason = error.message.removesuffix("; it was stopped")
+            raise click.ClickException(f"{reason}; the release may still change: check `flurm versions`") from error
+        raise
 
 
 def place_of(release: str, ready: Path) -> str:
@@ -68,7 +79,7 @@ def _roll(rolling: Rolling, where: str, rollback: bool, dry_run: bool) -> None:
             rolling.check(where)
         else:
             rolling.upgrade(where)
-    except RollingFailed as error:
+    except (RollingFailed, MemberFailed) as error:
         raise click.ClickException(str(error)) from error
 
 
@@ -86,13 +97,18 @@ class _Running:
         try:
             return str(self._ask(f"fleet.run({member!r}, {what!r}, {where!r})", TIMEOUT_S))
         except MemberFailed as error:
-            raise MemberFailed(f"{member}: {str(error).removeprefix(f'{member}: ')}") from None
+            reason = str(error).removeprefix(f"{member}: ")
+            kind = MemberFailed if reason.startswith(REJECTED) else OutcomeUnknown
+            raise kind(f"{member}: {reason.removeprefix(REJECTED)}") from None
 
     def transfer(self, to: str) -> str:
         return str(self._ask(f"consensus.transfer_leadership({to!r})", TRANSFER_S))
 
     def _ask(self, source: str, timeout_s: float) -> Any:
-        answer = evaluate(self._config, source, timeout_s=timeout_s, json=True)
+        try:
+            answer = evaluate(self._config, source, timeout_s=timeout_s, json=True)
+        except NotRunning as error:
+            raise MemberFailed(error.message) from error
         if answer["error"]:
             raise MemberFailed(answer["error"].removeprefix(f"{Refused.__module__}.Refused: "))
         return answer["value"]

@@ -21,6 +21,8 @@ CALL = "release"
 """The kind of these calls on the peers' wire."""
 ABOUT_S = 0.7
 WORK_S = 60.0
+REJECTED = "rejected: "
+"""The prefix of an error that the controller itself replied with. After any other error the outcome is unknown."""
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -90,7 +92,7 @@ class Fleet:
             except PeerError as error:
                 raise Refused(error.reason) from None
         if outcome.error:
-            raise Refused(outcome.error)
+            raise Refused(REJECTED + outcome.error)
         return outcome
 
     def run(self, member: str, what: str, where: str = "") -> str:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+from types import SimpleNamespace
 
 import pytest
 
 from flurm.cli import upgrade
+from flurm.cli.common import NoAnswer
 from flurm.cli.rolling import MemberFailed, Rolling, RollingFailed
 
 
@@ -173,3 +175,73 @@ def test_a_member_that_fails_is_named_once(monkeypatch, said):
     monkeypatch.setattr(upgrade, "evaluate", lambda *_, **__: {"error": said})
     with pytest.raises(MemberFailed, match=r"^c3: nobody there$"):
         upgrade._Running(None).run("c3", "check")
+
+
+def through_console(monkeypatch, cluster):
+    """Return the command's own cluster client, with its console expressions evaluated against `cluster`."""
+    names = {
+        "fleet": cluster,
+        "consensus": SimpleNamespace(cluster_status=cluster.status, transfer_leadership=cluster.transfer),
+    }
+
+    def evaluate(_config, source, **_):
+        try:
+            return {"error": None, "value": eval(source, names)}
+        except TimeoutError as error:
+            return {"error": str(error)}
+
+    monkeypatch.setattr(upgrade, "evaluate", evaluate)
+    return upgrade._Running(None)
+
+
+class TimingOut(Fake):
+    """A cluster in which the upgrade of c3 times out, and completes after `polls` status requests."""
+
+    def __init__(self, polls, error):
+        super().__init__()
+        self.polls, self.error, self.is_pending = polls, error, False
+
+    def run(self, member, what, where=""):
+        if (member, what) == ("c3", "upgrade"):
+            self.is_pending = True
+            raise self.error
+        return super().run(member, what, where)
+
+    def status(self):
+        self.polls -= self.is_pending
+        if self.is_pending and self.polls == 0:
+            self.is_pending = False
+            super().run("c3", "upgrade")
+        return super().status()
+
+
+TIMEOUTS = [TimeoutError("no result in 60 s"), NoAnswer("the controller has not answered in time")]
+
+
+@pytest.mark.parametrize("error", TIMEOUTS)
+def test_upgrade_continues_when_a_controller_finishes_after_the_timeout(monkeypatch, error):
+    cluster = TimingOut(5, error)
+    rolling(through_console(monkeypatch, cluster))[0].upgrade("2.0")
+    assert set(cluster.releases.values()) == {"2.0"}
+
+
+@pytest.mark.parametrize("error", TIMEOUTS)
+def test_full_rollback_is_not_reported_while_an_upgrade_may_still_finish(monkeypatch, error):
+    cluster = TimingOut(10_000, error)
+    with pytest.raises(RollingFailed, match=r"rollback is incomplete: c3 may still switch to release 2\.0"):
+        rolling(through_console(monkeypatch, cluster))[0].upgrade("2.0")
+    assert set(cluster.releases.values()) == {"1.0"}
+
+
+def test_controller_that_fails_after_switching_is_rolled_back_too():
+    class FailingLate(Fake):
+        def run(self, member, what, where=""):
+            reply = super().run(member, what, where)
+            if (member, what) == ("c3", "upgrade"):
+                raise MemberFailed("c3: failed after the switch")
+            return reply
+
+    cluster = FailingLate()
+    with pytest.raises(RollingFailed):
+        rolling(cluster)[0].upgrade("2.0")
+    assert set(cluster.releases.values()) == {"1.0"}
