@@ -41,7 +41,11 @@ LOAD, UPDATE, ADD, REMOVE = ACTIONS = ("load", "update", "add", "remove")
 
 
 class Release(msgspec.Struct, frozen=True):
-    """One release. `modules` maps module names to digests of their sources."""
+    """One release. `modules` maps module names to digests of their sources.
+
+    Keep this class in this module. Release 95a7e4d2 does not detect moved modules, but it refuses a hot upgrade in
+    which the source of a record differs, as this one does. That stops it from loading any later release.
+    """
 
     name: str
     version: str

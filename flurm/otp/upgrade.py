@@ -27,7 +27,7 @@ import msgspec
 import structlog
 
 from flurm.otp import debug
-from flurm.otp.code import CodeError, Load, Loader, Prepared
+from flurm.otp.code import CodeError, Load, Loader, NotReplaceable, Prepared
 from flurm.otp.environment import Environment
 from flurm.otp.errors import CallError, CallTimeout, NoProcess, ProcessDown
 from flurm.otp.gen_server import Behaviour, GenServer
@@ -171,6 +171,7 @@ class Upgrader:
         try:
             release = read(directory)
             loaded = self._loader.modules()
+            _check_modules_remain(release, loaded)
             steps = tuple(
                 msgspec.structs.replace(step, do=UPDATE) if step.do == ADD and step.module in loaded else step
                 for step in self.plan(release)
@@ -314,7 +315,7 @@ class Upgrader:
         held: list[_Held] = []
         paths = {module: list(module.__path__) for module in self._loader.modules().values() if _is_package(module)}
         try:
-            prepared = self._loader.prepare(_executed(steps, sources))
+            prepared = self._loader.prepare(_executed(steps, sources), rollback=down)
             self._hold(steps, held)
             if any(step.do == ADD and step.module in self._loader.modules() for step in steps):
                 raise _Outdated("a module was imported in the meantime")
@@ -437,6 +438,22 @@ class Upgrader:
                     self._system.sys_answer(asked, each.process.pid, RESUME_S)
                 except CallError:
                     continue
+
+
+def _check_modules_remain(release: Release, loaded: dict[str, Any]) -> None:
+    """Raise NotReplaceable if the release lacks a loaded source module of one of its packages.
+
+    Modules are matched by name. A moved module would be imported a second time, with its own classes and variables.
+    """
+    for name, module in sorted(loaded.items()):
+        has_source = (getattr(module, "__file__", None) or "").endswith(".py")
+        if not has_source or name.partition(".")[0] not in release.packages:
+            continue
+        if name not in release.modules or _is_package(module) != (release.path(name).name == "__init__.py"):
+            raise NotReplaceable(
+                f"release {release.version} removes, renames or moves the loaded module {name}: "
+                "this change needs a rolling upgrade"
+            )
 
 
 def _executed(steps: Iterable[Instruction], sources: dict[str, tuple[Path, str]]) -> dict[str, tuple[Path, str]]:

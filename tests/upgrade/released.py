@@ -17,6 +17,7 @@ import pytest
 from tests.faults.daemons import Daemons, is_running
 
 FIRST = "13b9d49"
+SECOND = "95a7e4d2"
 TODAY = Path(__file__).parents[2]
 PACKAGES = ("flurm", "protocol", "actors", "supervisors")
 NODE = """\
@@ -31,12 +32,12 @@ memory = 2000
 """
 
 
-def unpack(place: Path) -> Path:
-    """Put the first release's packages there. Skips the test where the history does not reach that far."""
-    command = ["git", "-C", str(TODAY), "archive", FIRST, *PACKAGES]
+def unpack(place: Path, commit: str = FIRST) -> Path:
+    """Extract a release's packages into `place`. Skips the test where the history does not reach that far."""
+    command = ["git", "-C", str(TODAY), "archive", commit, *PACKAGES]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"the first release is not in the history here: {archive.stderr.decode().strip()}")
+        pytest.skip(f"release {commit} is not in the history here: {archive.stderr.decode().strip()}")
     subprocess.run(["tar", "x", "-C", str(place)], input=archive.stdout, check=True)
     return place
 

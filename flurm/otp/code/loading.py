@@ -109,15 +109,18 @@ class Loader:
         """`prepare` and `carry_out` in one."""
         return self.carry_out(self.prepare(sources))
 
-    def prepare(self, sources: Mapping[str, tuple[Path, str]]) -> Prepared:
+    def prepare(self, sources: Mapping[str, tuple[Path, str]], *, rollback: bool = False) -> Prepared:
         """Compare and compile new sources, by module name; modules that are not loaded wait for their first import.
 
         This is what takes long, and nothing need be held for it. Raises CodeError for code that is wrong,
-        NotReplaceable for code that needs a rolling upgrade.
+        NotReplaceable for code that needs a rolling upgrade. Only a `rollback` may remove classes, because those
+        are the ones that the upgrade added.
         """
         differences = self._differences(sources)
         for name, difference in differences.items():
             self._check(name, difference)
+            if not rollback:
+                _check_classes_remain(name, difference)
         steps = []
         for name in _in_order({name: sources[name][1] for name in differences}):
             path, source = sources[name]
@@ -227,6 +230,22 @@ class Loader:
             for changed in differences.keys() & imports(source):
                 for theirs, ours in imported_names(source, changed):
                     yield Importer(name, ours, changed, theirs)
+
+
+def _check_classes_remain(name: str, difference: Difference) -> None:
+    """Raise NotReplaceable if the new source drops the definition of a class of the module.
+
+    Classes are matched by module and name. A moved or renamed class would exist twice, and existing instances and
+    lookup tables would keep the old one.
+    """
+    defined = _own(sys.modules[name])
+    rebound = [each for each, kind in difference.changed.items() if kind != CLASS]
+    for each in (*difference.gone, *rebound):
+        if isinstance(defined.get(each), type):
+            raise NotReplaceable(
+                f"the new code removes, renames or moves the class {name}.{each}, which may have instances: "
+                "this change needs a rolling upgrade"
+            )
 
 
 def _may_import(source: str, module: str) -> bool:

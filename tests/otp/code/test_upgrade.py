@@ -468,7 +468,8 @@ def test_a_process_that_is_just_being_started_has_no_state_to_ask_for_its_module
     thread = threading.Thread(target=world.system.spawn, args=(f"{world.name}.asking:Counter", {"busy": busy}))
     thread.start()
     assert entered.wait(10)
-    world.upgrader.upgrade(world.release("2", counter=COUNTER_2))
+    unchanged = (world.installed / world.name / "asking.py").read_text()
+    world.upgrader.upgrade(world.release("2", counter=COUNTER_2, asking=unchanged))
     gate.set()
     thread.join(10)
 
@@ -510,11 +511,12 @@ def test_a_process_that_is_born_after_the_plan_was_made_is_turned_over_too(world
     assert world.call("a", "count") == ("count", 0, 10)
 
 
+PLATE = "class Plate:\n    __slots__ = ('a',)\n"
 REFUSED = {
     "code that is no Python": {"helper": "def greet(:"},
     "other slots": {"helper": "class Plate:\n    __slots__ = ('a', 'b')\n"},
     "other bases": {"helper": "class Plate(dict): pass\n"},
-    "code that fails when it is loaded": {"helper": "import nowhere_to_be_found\n"},
+    "code that fails when it is loaded": {"helper": PLATE + "import nowhere_to_be_found\n"},
     "a code_change that fails": {"counter": COUNTER_2.replace("return State(state.count,", "1 / 0, (")},
     "a release that runs already": {},
 }
@@ -522,8 +524,8 @@ REFUSED = {
 
 @pytest.mark.parametrize("why", REFUSED)
 def test_a_rehearsal_is_refused_with_the_words_of_the_upgrade_itself(world, why):
-    world.upgrader.upgrade(world.release("2", helper="class Plate:\n    __slots__ = ('a',)\n"))
-    where = world.release("2" if "already" in why else "3", **REFUSED[why])
+    world.upgrader.upgrade(world.release("2", helper=PLATE))
+    where = world.release("2" if "already" in why else "3", **{"helper": PLATE, **REFUSED[why]})
     with pytest.raises(UpgradeFailed) as rehearsed:
         world.upgrader.rehearse(where)
     with pytest.raises(UpgradeFailed) as refused:
@@ -557,3 +559,39 @@ def test_a_rehearsal_changes_nothing_and_waits_for_nobody(world):
 
 def test_the_name_that_older_code_imports_is_the_same_class():
     assert upgrade.Down is debug.Down is Downgrade
+
+
+ENUM = "import enum\nclass Kind(enum.Enum):\n    LAUNCH = 1\n"
+
+
+@pytest.mark.parametrize("new_path", ["renamed.py", "helper/__init__.py"])
+@pytest.mark.parametrize("with_relup", [False, True])
+def test_release_that_moves_a_loaded_module_is_refused(world, new_path, with_relup):
+    where = world.release("2")
+    target = where / world.name / new_path
+    target.parent.mkdir(exist_ok=True)
+    (where / world.name / "helper.py").rename(target)
+    make(where, "test", "2", (world.name,))
+    if with_relup:
+        (where / "relup.toml").write_text(relup_text(Relup("1", "2", (Instruction("remove", f"{world.name}.helper"),))))
+    for attempt in (world.upgrader.rehearse, world.upgrader.upgrade):
+        with pytest.raises(UpgradeFailed, match=rf"{world.name}\.helper.*rolling upgrade"):
+            attempt(where)
+
+
+@pytest.mark.parametrize("remainder", ["", "from .moved import Kind\n", "from . import moved\nKind = moved.Kind\n"])
+def test_release_that_moves_a_class_to_another_module_is_refused(world, remainder):
+    world.upgrader.upgrade(world.release("2", helper=ENUM))
+    with pytest.raises(UpgradeFailed, match=r"helper\.Kind.*rolling upgrade"):
+        world.upgrader.upgrade(world.release("3", helper=remainder, moved=ENUM))
+
+
+def test_release_may_remove_a_module_that_is_not_loaded(world):
+    world.write(world.installed, unused=ENUM)
+    assert world.upgrader.upgrade(world.release("2")).version == "2"
+
+
+def test_rollback_removes_a_class_that_the_upgrade_added(world):
+    world.upgrader.upgrade(world.release("2", helper=ENUM))
+    world.upgrader.rollback()
+    assert not hasattr(world.helper, "Kind")
