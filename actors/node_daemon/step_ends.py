@@ -22,6 +22,7 @@ from actors.node_daemon.around import EpilogRan
 from actors.node_daemon.jobs import Job, Process, State, configured, owner_of
 from flurm.bridge.nodes.reports import PROLOG_ERROR
 from flurm.node import private_dirs, spool
+from flurm.node.login import LOGIN_STAGE
 from flurm.node.spec import PROLOG_STAGE, StepEnded, StepFailedToStart, StepKey
 from protocol.errno import Errno
 
@@ -222,6 +223,11 @@ def _report_end(steps: Process, end: m.Ended, state: State) -> None:
         steps.cast(m.REPORTER, reports.step_complete(end, plan.get("node_id", 0)))
     elif end.event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED:
         steps.cast(m.REPORTER, launch_failed(steps, key.job_id, key.restart_count, m.Acknowledged(key)))
+    elif isinstance(end.event, StepFailedToStart) and end.event.stage == LOGIN_STAGE and end.event.slurm_rc:
+        # The user's own profile has failed. A completion report with an error would drain the node.
+        steps.cast(
+            m.REPORTER, reports.launch_failed(key.job_id, key.restart_count, holds=True, done=m.Acknowledged(key))
+        )
     else:
         steps.cast(m.REPORTER, reports.batch_complete(end, state.settings.node_name))
 

@@ -18,10 +18,13 @@ from typing import Any
 
 from flurm.node.loop import with_input
 
-__all__ = ["LOGIN_PATIENCE_S", "NoLoginError", "login_environment"]
+__all__ = ["LOGIN_PATIENCE_S", "LOGIN_STAGE", "NoLoginError", "login_environment"]
 
 LOGIN_PATIENCE_S = 120.0
 """As long as slurmd waits for it."""
+
+LOGIN_STAGE = "login"
+"""The launch stage in which a task runs the user's login shell."""
 
 _MOST_BYTES = 4 << 20
 """More than Linux takes as the environment of a program."""

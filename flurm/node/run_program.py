@@ -34,6 +34,8 @@ _ROOM_BYTES = 16 << 20
 _T = TypeVar("_T")
 _TERM_GRACE_S = 1.0
 _KEPT_BYTES = 2048
+_MAX_VARIABLE_BYTES = 128 << 10
+"""Linux's MAX_ARG_STRLEN: the limit on one NAME=value string, including its terminating NUL."""
 _VFORK_STOPS_ALL = sys.version_info < (3, 11, 5)
 """These may keep the interpreter's lock until the program is loaded; where a user is named they fork instead."""
 
@@ -107,7 +109,7 @@ def _for_output() -> IO[bytes]:
 def _started(argv: Sequence[str], environment: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         argv,
-        env=_as_c_reads(environment),
+        env=_within_exec_limits(_as_c_reads(environment)),
         stdin=subprocess.DEVNULL,
         stdout=output,
         stderr=subprocess.STDOUT,
@@ -125,6 +127,22 @@ def _as_c_reads(environment: Mapping[str, str]) -> dict[str, bytes]:
     """The variables up to their first NUL, whatever this daemon's locale: a text that some user has written must not
     keep a site's program from running, as a node whose Prolog fails gets no further jobs."""
     return {name: value.partition("\0")[0].encode("utf-8", "surrogateescape") for name, value in environment.items()}
+
+
+def _within_exec_limits(environment: dict[str, bytes]) -> dict[str, bytes]:
+    """Omit the longest variables until execve(2) accepts the rest.
+
+    Users choose some of the values, and E2BIG from a Prolog would drain the node. Values are never truncated, because
+    a truncated path names a different file.
+    """
+    sizes = {name: len(os.fsencode(name)) + len(value) + len(b"=\0") for name, value in environment.items()}
+    free_bytes = os.sysconf("SC_ARG_MAX") // 2  # The other half is for the commands that the program runs.
+    kept = dict(environment)
+    for name in sorted(sizes, key=sizes.__getitem__):
+        free_bytes -= sizes[name]
+        if sizes[name] > _MAX_VARIABLE_BYTES or free_bytes < 0:
+            del kept[name]
+    return kept
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:

@@ -32,7 +32,7 @@ from flurm.node.cgroups import StepGroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
 from flurm.node.identity import become_user, enter_job, fork, let_go, limit_address_space, unmet_limits
 from flurm.node.labels import label_files
-from flurm.node.login import LOGIN_PATIENCE_S, NoLoginError, login_environment
+from flurm.node.login import LOGIN_PATIENCE_S, LOGIN_STAGE, NoLoginError, login_environment
 from flurm.node.mem_bind import bind_memory
 from flurm.node.multi_prog import command_of
 from flurm.node.task_files import SetupError, complain, make_tmpdir, open_files
@@ -172,7 +172,7 @@ class _Task:
         for text in unmet_limits(self.plan):
             complain(2, text, speaker_of(self.plan))
         environment |= _grant_wishes(self.plan, self.own)
-        self.stage = "login"
+        self.stage = LOGIN_STAGE
         return _login(self.plan, self.manager) | environment if self.plan["login"] else environment
 
     def _begin(self, environment: dict[str, str]) -> tuple[list[str], dict[str, str]]:
@@ -280,7 +280,7 @@ def _login(plan: dict[str, Any], manager: socket.socket) -> dict[str, str]:
     except NoLoginError as error:
         message = f"no login environment of {plan['user']}: {error}"
         if programs.get("login_required"):
-            raise SetupError("login", message, slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR) from error
+            raise SetupError(LOGIN_STAGE, message, slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR) from error
         _tell(manager, {"log": f"{message}: runs with what was submitted"})
         return {}
 

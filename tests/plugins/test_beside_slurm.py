@@ -114,6 +114,9 @@ def test_plugins_fare_as_with_slurm(release):
         for hook in ("init", "user_init", "task_post_fork"):
             said, aftermath = expected[f"sbatch: {hook}"]
             expected[f"sbatch: {hook}"] = said, aftermath.replace("COMPLETED Restarts=0", "PENDING Restarts=1")
+    for hook in ("user_init", "task_post_fork"):  # Slurm drains the node; FLURM treats these as faults of the job.
+        said, aftermath = expected[f"sbatch: {hook}"]
+        expected[f"sbatch: {hook}"] = said, aftermath.replace("batch job complete failure", "none")
     for other in others:
         seen = other.result()
         assert seen == {name: expected[name] for name in seen}

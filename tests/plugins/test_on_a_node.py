@@ -9,6 +9,7 @@ import pytest
 
 from flurm.config import ConfigError
 from flurm.node import spool
+from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED
 from flurm.node.loop import with_input
 from flurm.node.plan import StepPrograms
 from flurm.node.spank import library
@@ -227,3 +228,9 @@ def test_the_daemon_keeps_its_plugins_where_new_ones_fail_and_outlives_those_tha
     resident.change(stack_of("crash:slurmd.init"))
     assert "job_prolog" in resident.hooks
     resident.stop()
+
+
+@pytest.mark.parametrize("hook", ["init_post_opt", "user_init", "task_post_fork"])
+def test_hooks_that_handle_user_input_report_a_job_fault(node, stack_of, hook):
+    job = launch(node, stack_of(), "true", f"PROBE=fail:remote.{hook}")
+    assert node.wait_for(StepFailedToStart, job).slurm_rc == ESLURMD_EXECVE_FAILED

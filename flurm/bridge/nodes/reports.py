@@ -82,6 +82,12 @@ PROLOG_PATIENCE_S = 1800
 """What the Prolog on a slurmd has beyond BatchStartTimeout: slurmctld asks its nodes for their jobs about so seldom."""
 
 _NO_FAULT_OF_ITS_OWN = frozenset({Errno.ESLURMD_CREDENTIAL_REVOKED, Errno.ESLURMD_INVALID_JOB_CREDENTIAL})
+_FLURMD_DRAIN_REASONS: dict[int, str | None] = {
+    Errno.ESLURMD_FORK_FAILED: "No job can begin: out of processes, or SlurmdSpoolDir is full or damaged",
+    # A SPANK hook rejected the user's input. slurmd also uses this number for faults of the node, such as its cgroups.
+    Errno.ESLURMD_EXECVE_FAILED: None,
+}
+"""Errors that are more specific from flurmd than from slurmd. None marks a fault of the job, which drains no node."""
 
 
 def register(record: wire.NodeRegistration, context: Context) -> Mapped:
@@ -303,8 +309,8 @@ def _drain_reason(slurm_rc: int, node: Node | None) -> str | None:
     """What is wrong with a node that could not run a job, where the next job would fare no better."""
     if slurm_rc not in _NODE_FAULTS - _NO_FAULT_OF_ITS_OWN:
         return None
-    if slurm_rc == Errno.ESLURMD_FORK_FAILED and node is not None and node.facts is not None and node.facts.is_flurm:
-        return "No job can begin: out of processes, or SlurmdSpoolDir is full or damaged"
+    if node is not None and node.facts is not None and node.facts.is_flurm and slurm_rc in _FLURMD_DRAIN_REASONS:
+        return _FLURMD_DRAIN_REASONS[slurm_rc]
     return PROLOG_ERROR if slurm_rc == Errno.ESLURMD_PROLOG_FAILED else "batch job complete failure"
 
 

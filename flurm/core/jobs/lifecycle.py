@@ -170,7 +170,7 @@ def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
         if command.drain_reason and command.node in cluster.nodes:
             cluster = _drain(cluster, command.node, command.drain_reason, command.now_s)
         if command.slurm_rc in _OF_PLUGINS:
-            return requeue(cluster, job, command.now_s)
+            return _rejected_by_plugin(cluster, job, command)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
     job = job.with_(exit_status=command.exit_status)
     if job.preempted_s:
@@ -185,6 +185,16 @@ def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
         text = f"{Reason.RAISED_SIGNAL}:{number}({signal_text(number)})"
         return finish(cluster, job, "fail", command.now_s, reason=Reason.RAISED_SIGNAL, text=text)
     return finish(cluster, job, "fail", command.now_s, reason=Reason.NON_ZERO_EXIT_CODE)
+
+
+def _rejected_by_plugin(cluster: Cluster, job: Job, command: BatchEnded) -> Outcome:
+    """Retry a job that a SPANK plugin rejected, as far as --no-requeue and MaxBatchRequeue allow."""
+    if cluster.machine_version < 3:
+        return requeue(cluster, job, command.now_s)
+    if job.may_begin_anew:
+        return launch_failed(cluster, job, command.now_s)
+    failed = job.with_(exit_status=command.exit_status)
+    return finish(cluster, failed, "fail", command.now_s, reason=Reason.LAUNCH_FAILURE)
 
 
 def _ended_late(cluster: Cluster, job: Job, now_s: int) -> Cluster:

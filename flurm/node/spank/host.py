@@ -96,7 +96,8 @@ class Host:
         stack.give_all(inherited | plan["spank"]["options"])
         plan["environment"] = self._scene.environment = without_options(environment)
         if not stack.call("init_post_opt"):
-            return self._fail("init_post_opt", SLURM_PLUGIN_NAME_INVALID)
+            # This hook judges the user's options. For a batch job, the number that srun expects would drain the node.
+            return self._fail("init_post_opt", SLURM_PLUGIN_NAME_INVALID if "srun" in plan else ESLURMD_EXECVE_FAILED)
         os.dup2(self._speech, 2)
         os.close(self._speech)
         stack.listen("user", Voice(2, name=f"{self._speaker}: "))
