@@ -13,7 +13,7 @@ from typing import NamedTuple
 __all__ = ["OutputPiece"]
 
 _BEFORE = "/dev/null/flurm-output"
-_ADDRESS = re.compile(_BEFORE + r"/([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})")
+_ADDRESS = re.compile(_BEFORE + r"/([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})(/third-party)?")
 
 
 class OutputPiece(NamedTuple):
@@ -22,14 +22,16 @@ class OutputPiece(NamedTuple):
     job_id: int
     stream: str
     offset: int
+    for_third_party: bool = False
+    """Whether the data is for someone other than the job's owner. Nodes of earlier releases refuse such a request."""
 
     @property
     def address(self) -> str:
         """As it is asked for."""
-        return f"{_BEFORE}/{self.job_id}/{self.stream}/{self.offset}"
+        return f"{_BEFORE}/{self.job_id}/{self.stream}/{self.offset}" + ("/third-party" if self.for_third_party else "")
 
     @classmethod
     def at(cls, address: str | None) -> OutputPiece | None:
         """What an address asks for; None where it is about something else."""
         found = _ADDRESS.fullmatch(address or "")
-        return cls(int(found[1]), found[2], int(found[3])) if found else None
+        return cls(int(found[1]), found[2], int(found[3]), bool(found[4])) if found else None

@@ -9,7 +9,7 @@ from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.errands import have_done
 from actors.node_daemon.exchange import Later, Response, code
 from flurm.node import course
-from flurm.node.outputs import noted, stale_before_ns
+from flurm.node.outputs import noted, opened_file, stale_before_ns
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.job_output import OutputPiece
@@ -36,6 +36,7 @@ def read(piece: OutputPiece, system: NodeSystem) -> Response | Later:
 
     def wait() -> Response:
         order = {"do": "read", "path": note[piece.stream], "offset": piece.offset}
+        order |= {"opened": opened_file(spool_dir, note, piece.stream), "for_third_party": piece.for_third_party}
         number, data = have_done(note | order | {"stale_before_ns": stale_before_ns(spool_dir, note)}, system)
         if number:
             return code(number)

@@ -1,14 +1,17 @@
 """What a batch job has written, piece by piece.
 
 Output is fetched from the node that runs the script. Slurm's slurmd gives none: then the file is read here, which
-takes a file system that both share.
+takes a file system that both share. Root reads it with the permissions of the job's owner.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import pwd
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +21,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.job_files import file_of
 from flurm.client.steps.nodes import Nodes
+from flurm.node import output_file
 from flurm.node.outputs import PIECE
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, OpenMode
@@ -34,6 +38,7 @@ _NOT_YET = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)
 _MAY_HAVE_NONE = (*_NOT_YET, errno.ENOTDIR)
 """The same, or what slurmd always says."""
 _NEVER: dict[int, str] = {
+    errno.ELOOP: output_file.FOREIGN_LINK,
     errno.ENOTDIR: "Slurm's slurmd gives no output",
     Errno.ESLURM_USER_ID_MISSING: "the job is another user's",
 }
@@ -117,9 +122,10 @@ class Output:
         if isinstance(answer, Refused) and answer.number in (errno.ESPIPE, *(() if must else _NOT_YET)):
             return b"", False
         try:
-            with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-                return os.pread(file.fileno(), PIECE, offset), not self._node_gives
+            return _read_locally(job, path, offset)[1], not self._node_gives
         except OSError as error:
+            if error.errno == errno.ESPIPE:  # The output goes to a pipe or to a device such as /dev/null.
+                return b"", False
             number = answer.number if isinstance(answer, Refused) else 0
             is_secret = isinstance(error, PermissionError) and number in _NEVER and job.user_id != os.getuid()
             if must or is_secret:
@@ -161,11 +167,30 @@ def path_of(job: wire.JobInfo, stream: str, nodes: Nodes | None = None) -> Path:
 
 def _ends_of_files(coming: wire.JobDescription) -> dict[str, tuple[int, bytes]]:
     """By stream, where the last bytes of its file begin, and these. A name with the job's id or node finds none."""
-    job = wire.JobInfo(user_id=coming.user_id, name=coming.name, work_dir=coming.work_dir, array_task_id=NO_VAL)
+    uid = os.geteuid() if coming.user_id == NO_VAL else coming.user_id
+    gid = os.getegid() if coming.group_id == NO_VAL else coming.group_id
+    job = wire.JobInfo(user_id=uid, group_id=gid, name=coming.name, work_dir=coming.work_dir, array_task_id=NO_VAL)
     ends = {}
     for stream, pattern in zip(STREAMS, (coming.std_out, coming.std_err), strict=True):
         with suppress(OSError):
-            if pattern and (path := file_of(job, pattern, None)).is_file():
-                with path.open("rb") as file:
-                    ends[stream] = file.seek(max(0, path.stat().st_size - OVERLAP)), file.read(OVERLAP)
+            if pattern:
+                ends[stream] = _read_locally(job, file_of(job, pattern, None), -OVERLAP)
     return ends
+
+
+def _read_locally(job: wire.JobInfo, path: Path, offset: int) -> tuple[int, bytes]:
+    """Call `output_file.read`; for root, in a process that has become the job's owner. Raises OSError."""
+    name = str(path.absolute())
+    if os.geteuid() != 0 or job.user_id == 0:
+        return output_file.read(name, job.user_id, offset, PIECE)
+    try:
+        groups = os.getgrouplist(pwd.getpwuid(job.user_id).pw_name, job.group_id)
+    except KeyError:
+        groups = []
+    numbers = offset, PIECE, job.user_id, job.group_id, *groups
+    command = [sys.executable, "-I", "-S", output_file.__file__, name, *map(str, numbers)]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    if done.returncode:
+        raise output_file.error(done.returncode if done.returncode > 0 else errno.EINTR)
+    position, _, data = done.stdout.partition(b"\n")
+    return int(position), data

@@ -25,6 +25,8 @@ class Child:
         self.channel: socket.socket | None = None
         self.stderr = -1
         """Its error output, for the manager to say something there; -1 where there is none yet."""
+        self.output_files: dict[str, list[int]] = {}
+        """The files that a batch script has opened, until the manager records them."""
         self.labeller = 0
         self.begins = False
         self.is_declined = False
@@ -83,6 +85,8 @@ class Child:
         match told:
             case {"labeller": int(pid)}:
                 self.labeller = pid
+            case {"output_files": dict(files)}:
+                self.output_files = files
             case {"log": str(text)}:
                 return [text]
             case {"begins": True}:

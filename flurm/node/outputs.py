@@ -1,6 +1,8 @@
 """Where the batch jobs of this node have written, for `flurm logs`; and the child that reads or adds to it as the user.
 
 The spool has a note for each of the last jobs, which outlasts the job: whose it was, and its two files.
+A second record identifies the files that the job really opened. Reads use the owner's permissions, so a third party
+(an operator in the web UI) gets only what the job wrote to those files, or a file that every user may read anyway.
 Standard library only.
 """
 
@@ -9,15 +11,24 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import stat
 import time
 from pathlib import Path
 from typing import Any
 
 from flurm.node import spool
+from flurm.node.output_file import describe, error, open_output
 from flurm.node.task_files import complain, enter_directory, make_folder_of, writing
 
-__all__ = ["add_complaint", "complaint", "note", "noted", "read_piece", "stale_before_ns"]
+__all__ = [
+    "add_complaint",
+    "complaint",
+    "note",
+    "noted",
+    "opened_file",
+    "read_piece",
+    "record_opened",
+    "stale_before_ns",
+]
 
 FOLDER = "outputs"
 KEPT = 10_000
@@ -31,10 +42,26 @@ def note(spool_dir: Path, plan: dict[str, Any]) -> None:
     """Notes the files of a batch step. A job runs without the note too."""
     record = {name: plan[name] for name in ("name", "job_id", "uid", "gid", "gids", "work_dir", "stdout")}
     record["stderr"] = plan["stderr"] or plan["stdout"]
+    _write(spool_dir, str(plan["job_id"] % KEPT), record)
+
+
+def record_opened(spool_dir: Path, plan: dict[str, Any], files: dict[str, list[int]]) -> None:
+    """Record the files that a batch script opened, by stream, as `output_file.describe` lists them."""
+    _write(spool_dir, f"{plan['job_id'] % KEPT}.opened", {**files, "name": plan["name"]})
+
+
+def opened_file(spool_dir: Path, note: dict[str, Any], stream: str) -> list[int] | None:
+    """Return the description of the file that the noted step opened for a stream, or None if it opened none."""
+    record = spool.read_record(spool_dir / FOLDER, f"{note['job_id'] % KEPT}.opened")
+    return record.get(stream) if record and record["name"] == note.get("name") else None
+
+
+def _write(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
     with contextlib.suppress(OSError):
-        if not _is_ours(spool_dir):
+        with contextlib.suppress(FileExistsError):
             (spool_dir / FOLDER).mkdir(0o700)
-        spool.write_record(f"{spool_dir}/{FOLDER}", str(plan["job_id"] % KEPT), record)
+        if _is_ours(spool_dir):
+            spool.write_record(f"{spool_dir}/{FOLDER}", name, record)
 
 
 def noted(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
@@ -57,14 +84,19 @@ def stale_before_ns(spool_dir: Path, note: dict[str, Any]) -> int:
 
 def read_piece(order: dict[str, Any], block: int) -> None:
     """Copies a piece of a file into `block`. Raises OSError, also for a pipe or a device: what is read is gone."""
-    enter_directory(order["work_dir"])
-    found = Path(order["path"]).stat()
-    if not stat.S_ISREG(found.st_mode):
-        raise OSError(errno.ESPIPE, os.strerror(errno.ESPIPE))
-    if found.st_mtime_ns < order["stale_before_ns"]:
-        return
-    handle = os.open(order["path"], os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
-    os.write(block, os.pread(handle, PIECE, order["offset"]))
+    directory = Path.cwd() if enter_directory(order["work_dir"]) else order["work_dir"]
+    with open_output(str(Path(directory, order["path"])), order["uid"]) as file:
+        if os.fstat(file.fd).st_mtime_ns < order["stale_before_ns"]:
+            return
+        initial_size, *identity = order.get("opened") or [0]
+        is_original, offset = describe(file.fd)[1:] == identity, order["offset"]
+        if file.has_foreign_link and not is_original:
+            raise error(errno.ELOOP)
+        if order.get("for_third_party") and not file.is_public:
+            if not is_original:
+                raise error(errno.EPERM)
+            offset += initial_size  # The job may have been made to append to a private file.
+        os.write(block, os.pread(file.fd, PIECE, offset))
 
 
 def complaint(plan: dict[str, Any], text: str) -> dict[str, Any]:

@@ -7,12 +7,14 @@
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <grp.h>
+#include <linux/fs.h>
 #include <linux/keyctl.h>
 #include <sched.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
@@ -184,6 +186,27 @@ static void tell(char *text, int handle)
     must(sendmsg(MANAGER, &message, MSG_NOSIGNAL) > 0);
 }
 
+/* Formats the same list as `output_file.describe`. */
+static void describe(int file, char *text, size_t size)
+{
+    struct stat status;
+    unsigned generation[2] = {0};
+    must(fstat(file, &status) == 0);
+    if (S_ISREG(status.st_mode))
+        ioctl(file, FS_IOC_GETVERSION, generation);
+    snprintf(text, size, "[%lld, %llu, %u, %u, %u]", (long long)status.st_size, (unsigned long long)status.st_ino,
+             generation[0], (unsigned)status.st_uid, (unsigned)status.st_mode);
+}
+
+static void report_output_files(void)
+{
+    char output[96], errors[96], message[256];
+    describe(1, output, sizeof output);
+    describe(2, errors, sizeof errors);
+    snprintf(message, sizeof message, "{\"output_files\": {\"stdout\": %s, \"stderr\": %s}}", output, errors);
+    tell(message, -1);
+}
+
 int main(void)
 {
     char own_pid[32], go[16];
@@ -197,6 +220,7 @@ int main(void)
     if (read(MANAGER, go, sizeof go) <= 0) /* the spool knows of this process by then */
         return 1;
     open_files();
+    report_output_files();
     tell(word(), 2);
     tell(word(), -1);
     execve(argv[0], argv, environment);

@@ -21,7 +21,7 @@ from flurm.portable.sockets import message_pair
 __all__ = ["PROGRAM", "SOURCES", "is_there", "spawn"]
 
 PROGRAM = str(Path(__file__).with_name("_starter"))
-SOURCES = "b48adf2b6b1e932d"
+SOURCES = "344c651d3d867d72"
 """The digest of the C that this is written for, which `make native` keeps true. A build of other C declines all."""
 _MANAGER = 3
 _PLAIN = {

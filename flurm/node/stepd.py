@@ -27,7 +27,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import beside_tasks, cgroups, processes, scratch, spool, starter, task
+from flurm.node import beside_tasks, cgroups, outputs, processes, scratch, spool, starter, task
 from flurm.node.child import Child
 from flurm.node.control import Control
 from flurm.node.course import Course
@@ -59,6 +59,7 @@ class StepManager:
 
     def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
         self.plan = plan
+        self.spool_dir = directory.parent
         self.loop = Loop()
         self.control = Control(self.loop, self._obey)
         self.wakeup, self.waker = socket.socketpair()
@@ -168,6 +169,9 @@ class StepManager:
         handle = child.channel.fileno()
         for text in child.hear():
             print(f"flurm stepd: {self.plan['name']}: {text}", file=sys.stderr, flush=True)
+        if child.output_files:
+            outputs.record_opened(self.spool_dir, self.plan, child.output_files)
+            child.output_files = {}
         if child.channel is None:
             self.loop.leave(handle)
             if child.has_begun:

@@ -35,6 +35,7 @@ from flurm.node.labels import label_files
 from flurm.node.login import LOGIN_PATIENCE_S, LOGIN_STAGE, NoLoginError, login_environment
 from flurm.node.mem_bind import bind_memory
 from flurm.node.multi_prog import command_of
+from flurm.node.output_file import describe
 from flurm.node.task_files import SetupError, complain, make_tmpdir, open_files
 from flurm.node.terminal import take_as_own
 from flurm.portable.kernel import bind_cpus
@@ -151,6 +152,8 @@ class _Task:
             _await_go(self.manager)
         environment: dict[str, str] = plan["environment"] | own.get("environment", {})
         open_files(plan, own, streams, speaker)
+        if is_script:
+            _tell(self.manager, {"output_files": {"stdout": describe(1), "stderr": describe(2)}})
         if own.get("labelled"):
             stderr = os.dup(2)  # the file itself: epilogs and the manager write there when the labeller has ended
             labeller = label_files(own["label"], own["labelled"], whole_lines=not plan["srun"]["is_unbuffered"])

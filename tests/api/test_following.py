@@ -100,7 +100,7 @@ def test_output_that_is_another_users_secret_is_not_taken_for_none_yet(answering
     output, theirs = written.Output(answering()), replace(RUNS, user_id=os.getuid() + 1)
     with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{said}.*Permission denied"):
         patched.setattr(written.Nodes, "ask", lambda *_: Refused(number))
-        patched.setattr(following.os, "open", denied)
+        patched.setattr(written, "_read_locally", denied)
         list(output.news(theirs, "stdout", must=False))
 
 

@@ -68,7 +68,8 @@ async def gather(visit: Visit) -> None:
         visit.site.meter.watch(job)
         await visit.site.meter.recalled(job)
         if _has_output(job):
-            visit.gathered["tail"] = await visit.site.probes.tail(job, _stream(visit))
+            third_party = _is_third_party(visit, job)
+            visit.gathered["tail"] = await visit.site.probes.tail(job, _stream(visit), for_third_party=third_party)
 
 
 def view(visit: Visit) -> dict[str, Any]:
@@ -108,7 +109,7 @@ async def whole_output(visit: Visit) -> Response:
     if not _has_output(job):
         raise Trouble(404, "This job has no output")
     try:
-        first = await probes.piece(job, stream, 0)
+        first = await probes.piece(job, stream, 0, for_third_party=_is_third_party(visit, job))
     except NotToBeHad as error:
         raise Trouble(404, "The output is not to be had", str(error)) from None
 
@@ -117,7 +118,7 @@ async def whole_output(visit: Visit) -> Response:
         while piece:
             yield piece
             offset += len(piece)
-            piece = await probes.piece(job, stream, offset)
+            piece = await probes.piece(job, stream, offset, for_third_party=_is_third_party(visit, job))
 
     saved_as = f'attachment; filename="job-{label(job)}.{stream.removeprefix("std")}"'
     return StreamingResponse(pieces(), media_type="text/plain", headers={"Content-Disposition": saved_as})
@@ -185,6 +186,10 @@ def _script(asker: Asker, job: Job) -> tuple[bool, str | None]:
         if refusal.number not in _ANSWERS:
             raise
         return refusal.number == Errno.ESLURM_JOB_SCRIPT_MISSING, None
+
+
+def _is_third_party(visit: Visit, job: Job) -> bool:
+    return visit.context.uid not in (0, job.spec.user_id)
 
 
 def _has_output(job: Job) -> bool:

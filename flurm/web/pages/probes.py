@@ -26,6 +26,7 @@ from actors.environment import ControllerEnvironment
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
+from flurm.node.output_file import FOREIGN_LINK
 from flurm.node.outputs import PIECE
 from protocol.auth import ANY
 from protocol.constants import MessageType
@@ -51,6 +52,8 @@ MOST_KEPT = 256
 _SEQUENCES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)?|[()][0-9A-Z]|[@-_])")
 _IN_WORDS = {
     errno.ENOENT: "The file is not there.",
+    errno.ELOOP: f"The file is not shown: {FOREIGN_LINK}.",
+    errno.EPERM: "Only the job's owner may read this file: it is private, and the job is not known to have written it.",
     errno.ESPIPE: "It goes to no file that can be read again.",
     Errno.ESLURM_INVALID_JOB_ID: "{node} knows of no output of this job.",
 }
@@ -109,17 +112,17 @@ class Probes:
         self._threads = anyio.CapacityLimiter(OF_ALL)
         self._turns: WeakValueDictionary[str, anyio.Semaphore] = WeakValueDictionary()
 
-    async def tail(self, job: Job, stream: str) -> Tail:
+    async def tail(self, job: Job, stream: str, *, for_third_party: bool = True) -> Tail:
         """The end of what a job has written, as it was a moment ago."""
         is_over = job.state.is_finished and not job.is_completing
 
         async def fetch(before: Tail | None) -> Tail:
             try:
-                return await self._tail(job, stream, before.size if before else 0)
+                return await self._tail(job, stream, before.size if before else 0, for_third_party)
             except NotToBeHad as error:
                 return (before or Tail())._replace(failure=str(error))
 
-        key = job.id, job.submit_s, job.restarts, stream, is_over
+        key = job.id, job.submit_s, job.restarts, stream, is_over, for_third_party
         found = await self._tails.get(key, fetch, OF_THE_PAST_S if is_over else FRESH_S)
         return found or Tail(failure=f"Asking {job.batch_host} …")
 
@@ -134,9 +137,9 @@ class Probes:
 
         return await self._loads.get(node.name, fetch, LOAD_FRESH_S)
 
-    async def piece(self, job: Job, stream: str, offset: int) -> bytes:
+    async def piece(self, job: Job, stream: str, offset: int, *, for_third_party: bool = True) -> bytes:
         """Up to PIECE bytes of a job's output. Raises NotToBeHad."""
-        return (await self._read(job, stream, offset)).data
+        return (await self._read(job, stream, offset, for_third_party)).data
 
     async def course(self, job: Job, name: str) -> bytes:
         """What a node has noted of a job's usage; nothing where it tells none. It is asked by the controller: only
@@ -174,23 +177,23 @@ class Probes:
             raise NotToBeHad(_IN_WORDS.get(number, "{node} says: {text}.").format(node=name, text=errno_text(number)))
         return body
 
-    async def _read(self, job: Job, stream: str, offset: int) -> ForwardData:
+    async def _read(self, job: Job, stream: str, offset: int, for_third_party: bool) -> ForwardData:
         name = job.batch_host or ""
         node = self._env.published.cluster.nodes.get(name)
         if node is not None and node.facts is not None and not node.facts.is_flurm:
             raise NotToBeHad(f"{name} runs Slurm's slurmd, which gives no output away: read the file there.")
-        asked = ForwardData(OutputPiece(job.id, stream, offset).address)
+        asked = ForwardData(OutputPiece(job.id, stream, offset, for_third_party).address)
         answer = await self.ask(name, MessageType.REQUEST_FORWARD_DATA, asked, job)
         if not isinstance(answer, ForwardData):
             raise NotToBeHad(f"{name} gives no output away.")
         return answer
 
-    async def _tail(self, job: Job, stream: str, size: int) -> Tail:
+    async def _tail(self, job: Job, stream: str, size: int, for_third_party: bool) -> Tail:
         """A node tells no file's size. A piece that is not full ends where the file does: it is looked for from where
         that was last, in leaps that grow until one is too long, and then by halves."""
         low, high, offset, leap = 0, None, max(0, size - TAIL), PIECE
         for _ in range(MOST_QUESTIONS):
-            answer = await self._read(job, stream, offset)
+            answer = await self._read(job, stream, offset, for_third_party)
             if len(answer.data) == PIECE:
                 low = offset + PIECE - TAIL
                 high = None if high is not None and low >= high else high  # it has grown meanwhile
@@ -203,14 +206,13 @@ class Probes:
         else:
             raise NotToBeHad("The file grows faster than it can be read.")
         size = offset + len(answer.data)
-        data = answer.data if not offset or len(answer.data) >= TAIL else await self._last(job, stream, size)
+        data = answer.data
+        if offset and len(data) < TAIL:
+            data = (await self._read(job, stream, max(0, size - TAIL), for_third_party)).data[: min(size, TAIL)]
         lines = as_on_a_terminal(data[-TAIL:].decode(errors="replace"))
         shown = lines[size > TAIL and len(lines) > 1 :][-MOST_LINES:]
         path = posixpath.join(job.script.work_dir or "", answer.address or "")
         return Tail("\n".join(shown), path, size, size <= TAIL and len(shown) == len(lines))
-
-    async def _last(self, job: Job, stream: str, size: int) -> bytes:
-        return (await self.piece(job, stream, max(0, size - TAIL)))[: min(size, TAIL)]
 
 
 def as_on_a_terminal(text: str) -> list[str]:

@@ -1,0 +1,98 @@
+"""Runs `flurm` and opens sockets as other accounts of this host. Needs root."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import os
+import pwd
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from flurm.config import load
+from tests.application.controllers import write_config
+from tests.web.stage import Visitor
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to act as several users")
+TIMEOUT_S = 120
+
+
+def uid(user: str) -> int:
+    return pwd.getpwnam(user).pw_uid
+
+
+class UserCluster:
+    """A one-node cluster whose directory belongs to `owner`."""
+
+    def __init__(self, directory: Path, owner: str, **keys: Any) -> None:
+        directory.chmod(0o755)
+        os.chown(directory, uid(owner), -1)
+        self.directory = directory
+        self.path = write_config(directory, **{"embedded_node": True, **keys})
+        self.config = load(self.path)
+
+    def run(self, user: str, *words: object, **variables: str) -> subprocess.CompletedProcess[str]:
+        """Run a `flurm` command as a user."""
+        environment = {"PATH": os.defpath, "HOME": "/nonexistent", "FLURM_CONF": str(self.path), **variables}
+        return subprocess.run(
+            [Path(sys.executable).with_name("flurm"), *map(str, words)], env=environment, cwd=self.directory,
+            user=user, group=pwd.getpwnam(user).pw_gid, extra_groups=[], umask=0o022, stdin=subprocess.DEVNULL,
+            capture_output=True, text=True, timeout=TIMEOUT_S, check=False,
+        )  # fmt: skip
+
+    def output(self, user: str, *words: object, **variables: str) -> str:
+        """Return the output of a command that must succeed."""
+        done = self.run(user, *words, **variables)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    def token(self, user: str) -> str:
+        return self.output("root", "scontrol", "token", f"username={user}").removeprefix("SLURM_JWT=")
+
+
+@contextlib.contextmanager
+def started_by(owner: str, **keys: Any) -> Iterator[UserCluster]:
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = UserCluster(Path(directory), owner, **keys)
+        cluster.output(owner, "start")
+        try:
+            yield cluster
+        finally:
+            cluster.run(owner, "stop")
+
+
+def socket_of(user: str, family: int = socket.AF_INET) -> socket.socket:
+    """Return a TCP socket that the kernel attributes to a user."""
+    made = socket.socket(family)
+    os.fchown(made.fileno(), uid(user), -1)
+    return made
+
+
+def listener_of(user: str, host: str, port: int = 0) -> socket.socket:
+    made = socket_of(user, socket.AF_INET6 if ":" in host else socket.AF_INET)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    made.bind((host, port))
+    made.listen()
+    return made
+
+
+class LocalBrowser(Visitor):
+    """A browser that runs on this host as a user."""
+
+    def __init__(self, user: str, port: int, token: str | None = None) -> None:
+        self.user = user
+        super().__init__(port, token)
+
+    def connect(self) -> http.client.HTTPConnection:
+        connection = super().connect()
+        connection.sock = socket_of(self.user)
+        connection.sock.settimeout(TIMEOUT_S)
+        connection.sock.connect((self.host, self.port))
+        return connection
