@@ -18,12 +18,14 @@ import msgspec
 from protocol.auth.authority import NoneSigner
 from protocol.auth.identity import Signer, check_reader
 from protocol.auth.munge import ANY, Credential, ForgedCredential, MalformedCredential, MungeKey, unseal
+from protocol.auth.net_claims import LegacyNetClaim, NetClaim
 from protocol.auth.slurm_token import MAX_LAUNCH_TOKEN, Claims, SbcastClaims, TokenIdentity, TokenSigner, check_token
 from protocol.auth.tokens import TokenKey
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL
 from protocol.credential_body import NodeCores, credential_body
 from protocol.errors import DecodeError, EncodeError
+from protocol.hostlist import expand
 from protocol.messages.common import StepId, UserIdentity
 from protocol.messages.credentials import CredentialBody, LaunchCredential, SbcastCredential
 from protocol.messages.nodes import NodeAliasAddrs
@@ -172,25 +174,37 @@ def net_credential(addresses: NodeAliasAddrs, version: int, signer: Signer | Tok
     """Signed addresses of nodes, as they travel in RESPONSE_NODE_ALIAS_ADDRS and in forwarding headers."""
     payload = pack(addresses, version)
     if isinstance(signer, TokenSigner):
-        return signer.token("net", payload, version, now_s)
+        claim = NetClaim.from_nodes(list(zip(expand(addresses.node_list), addresses.node_addrs, strict=True)))
+        # Slurm ignores the payload, but flurmd of machine version 2 reads nothing else.
+        return signer.token("net", payload, version, now_s, netcred=claim, net=LegacyNetClaim.from_claim(claim))
     return signer.seal(payload, now_s)
 
 
 def open_net_credential(
-    text: str | None, version: int, key: MungeKey | TokenKey, now_s: float, *, signer_uids: Collection[int]
+    text: str | None,
+    version: int,
+    key: MungeKey | TokenKey,
+    now_s: float,
+    *,
+    signer_uids: Collection[int],
+    reader_uids: Collection[int] = (),
 ) -> NodeAliasAddrs:
     """The addresses in a net credential that one of `signer_uids` has made. Raises CredentialError."""
     if isinstance(key, MungeKey):
         signed = unseal(key, text, now_s=now_s)
-        maker_uid, payload = signed.uid, signed.payload
+        check_reader(signed.uid, signed.uid_restriction, reader_uids)
+        maker_uid, payload, claim = signed.uid, signed.payload, None
     else:
-        claims = check_token(key, text, now_s, contexts=("net",), limit=MAX_LAUNCH_TOKEN)
-        maker_uid, payload, version = claims.uid, claims.data, claims.ver
+        claims = _open_token(text, "net", key, now_s, reader_uids)
+        maker_uid, payload, version, claim = claims.uid, claims.data, claims.ver, claims.netcred or claims.net
     if maker_uid not in signer_uids:
         raise ForgedCredential(f"node addresses signed by uid {maker_uid}")
     try:
-        return unpack(NodeAliasAddrs, payload, version)
-    except DecodeError as error:
+        if claim is None:
+            return unpack(NodeAliasAddrs, payload, version)
+        node_list, addresses = claim.decode()
+        return NodeAliasAddrs(addresses, len(addresses), node_list)
+    except (DecodeError, ValueError) as error:
         raise MalformedCredential(f"node addresses that cannot be read: {error}") from error
 
 

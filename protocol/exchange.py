@@ -15,7 +15,7 @@ from protocol.frame import Forward, Frame, RetItem, encode_frame
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["SIGNED_REPLIES", "make_reply", "make_request"]
+__all__ = ["SIGNED_REPLIES", "is_signed_reply", "make_reply", "make_request"]
 
 SIGNED_REPLIES = frozenset(
     {
@@ -31,6 +31,9 @@ SIGNED_REPLIES = frozenset(
 )
 """Replies of the node daemon that carry a credential in every version (most of them seen in recorded traffic)."""
 
+_REPLY_TYPES = {each for each in MessageType if each.name.startswith("RESPONSE_")}
+_REPLY_TYPES |= {MessageType.PERSIST_RC, MessageType.SRUN_TIMEOUT}  # The latter answers REQUEST_JOB_END_TIME.
+_REPLY_TYPES -= {MessageType.RESPONSE_UPDATE_JOB_MEM}  # Nodes send it to the controller as a request.
 _KEPT_FLAGS = int(HeaderFlag.GLOBAL_AUTH_KEY | HeaderFlag.CONNECTION | HeaderFlag.USE_BCAST_NETWORK)
 _NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
 
@@ -52,6 +55,14 @@ def make_request(
     return encode_frame(Frame(msg_type, version, flags, body, auth, forward))
 
 
+def is_signed_reply(msg_type: int, version: int) -> bool:
+    """Return whether a reply of this type carries a credential in this protocol version.
+
+    A reply that reuses a request's type is never signed, because its receiver could replay it as the daemon's request.
+    """
+    return msg_type in (_REPLY_TYPES if version <= Version.V22_05 else SIGNED_REPLIES)
+
+
 def make_reply(
     request: Frame,
     msg_type: int,
@@ -71,7 +82,7 @@ def make_reply(
     body = record if isinstance(record, bytes) else encode_body(msg_type, record, request.version)
     flags = request.flags & _KEPT_FLAGS
     reply = Frame(msg_type, request.version, flags, body, ret_list=ret_list or [])
-    if request.version <= Version.V22_05 or msg_type in SIGNED_REPLIES:
+    if is_signed_reply(msg_type, request.version):
         if signer is None:
             raise ValueError(f"a reply of type {msg_type} in this version needs a signer")
         reply.auth = signer.auth_section(msg_type, body, now_s, peer_uid, request.version)

@@ -2,6 +2,7 @@
 
 It travels as REQUEST_FORWARD_DATA to an address that no socket can have, so that Slurm's slurmd answers with an error.
 flurmd answers with the same message: the file's path as its address, and the piece, which is empty at the file's end.
+That reply is never signed, because it has a request's type and the user chooses its content.
 The stream `usage` is what the node has noted of the job's use of CPUs and memory, all in one piece.
 """
 

@@ -102,6 +102,8 @@ def call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps
     """Bring an srun news, to which it gives no answer. One that is away needs none."""
     assert task.srun is not None
     srun, job = task.srun, cluster.jobs.get(task.job_id)
+    if job is None and task.text:  # The owner is unknown, and a user's text must not be signed for every reader.
+        return Sent(task, attempt, reached=False, done=True)
     reader = job.spec.user_id if job is not None else ANY
     for message in messages_of(task.news, task.job_id, task.step_id, task.text, int(env.clock.time())):
         yield from _is_taken(Question((srun.address, srun.port), *message, srun.protocol_version, reader))

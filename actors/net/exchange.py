@@ -14,10 +14,11 @@ from protocol.auth import Authority, Identity
 from protocol.codec import encode_body, message_name
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
+from protocol.exchange import is_signed_reply
 from protocol.frame import Frame, frame_parts
 from protocol.messages import ReturnCode
 from protocol.schema import Record
-from protocol.versions import NEWEST, Version
+from protocol.versions import NEWEST
 
 __all__ = ["Exchange", "Framer", "Refusal", "Reply"]
 
@@ -81,7 +82,7 @@ class Framer:
         """Signed until 22.05, without a credential from 23.02 on."""
         data = body if isinstance(body, bytes) else encode_body(msg_type, body, request.version)
         reply = Frame(msg_type, request.version, request.flags & ~_NO_CREDENTIAL, data)
-        if request.version >= Version.V23_02:
+        if not is_signed_reply(msg_type, request.version):
             reply.flags |= _NO_CREDENTIAL
         else:
             signer = self._authority.signer_for(request)

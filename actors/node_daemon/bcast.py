@@ -105,7 +105,12 @@ def _proven(exchange: Exchange, system: NodeSystem) -> SbcastCredential | None:
             raise MalformedCredential("nobody signs launch credentials here")
         else:
             credential = open_sbcast_credential(
-                record.cred, exchange.frame.version, authority.launch_key, signed_s, signer_uids=settings.trusted_uids
+                record.cred,
+                exchange.frame.version,
+                authority.launch_key,
+                signed_s,
+                signer_uids=settings.trusted_uids,
+                reader_uids=authority.reader_uids,
             )
         if credential.expiration < now_s or not contains(credential.nodes, settings.node_name):
             raise ForgedCredential(f"a credential for nodes {credential.nodes} until {credential.expiration}")

@@ -160,7 +160,14 @@ def addresses_of(frame: Frame, settings: Settings, authority: Authority) -> Addr
     if not signed or key is None:
         return settings.node_addresses
     try:
-        told = open_net_credential(signed, frame.version, key, time.time(), signer_uids=settings.trusted_uids)
+        told = open_net_credential(
+            signed,
+            frame.version,
+            key,
+            time.time(),
+            signer_uids=settings.trusted_uids,
+            reader_uids=authority.reader_uids,
+        )
         names = expand(told.node_list)
     except (CredentialError, HostlistError) as error:
         log.warning("node addresses not believed", reason=str(error))

@@ -105,7 +105,9 @@ def proven(
         if credential.token is not None or isinstance(key, TokenKey) or (credential.signature and key):
             if key is None:
                 raise MalformedCredential("a token, but nobody signs launch credentials here")
-            body = open_launch_credential(credential, version, key, time.time())
+            body = open_launch_credential(
+                credential, version, key, time.time(), reader_uids=system.env.authority.reader_uids
+            )
         if job_id not in (0, body.step_id.job_id):
             raise ForgedCredential(f"a launch credential of job {body.step_id.job_id} for job {job_id}")
     except CredentialError as error:

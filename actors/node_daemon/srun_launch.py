@@ -154,6 +154,7 @@ def _proven(exchange: Exchange, system: NodeSystem) -> CredentialBody | None:
                 authority.launch_key,
                 time.time(),
                 signer_uids=system.env.settings.trusted_uids,
+                reader_uids=authority.reader_uids,
             )
         except CredentialError as error:
             log.error("launch credential is not genuine", uid=exchange.identity.uid, reason=str(error))

@@ -94,10 +94,12 @@ def authority_of(
         _check_that_root_may_believe_everybody(config)
     signer = signer_of(config, ids)
     jwt_key, provider = (_jwt_key_at_hand(config), None) if is_a_node else (jwt_key_of(config), provider_of(config))
+    # Peers address a daemon by its configured account, even if it runs as another user.
+    reader_uids = {slurm_user_uid, _uid_of(config.slurmd_user)} if is_a_node else {slurm_user_uid}
     return Authority(
         signer,
         launch_signer=_launch_signer(config, signer),
-        reader_uids=() if own_uid == 0 else (own_uid, slurm_user_uid),
+        reader_uids=reader_uids - {_UNKNOWN_UID},
         jwt_key=jwt_key or (_derived_jwt_key(config, signer) if serves_users else None),
         provider=provider,
         user_claim=config.jwt_user_claim,

@@ -67,8 +67,8 @@ class Authority:
     `launch_signer` makes launch credentials; a cluster with auth/slurm may have them as tokens or signed by MUNGE.
     `jwt_key` or a `provider` is there where tokens of users are taken too, which may name them in `user_claim`;
     `user_ids` looks the names up, and holders whose uid is in `privileged_uids` may speak for others. A credential
-    that is restricted to a reader must be for one of `reader_uids`: the uid that this daemon runs as, and SlurmUser's
-    (empty: any, as root reads everything).
+    that is restricted to a reader must be for the signer's uid or one of `reader_uids`. Root is no exception: a user
+    could otherwise replay to a root daemon any message that was signed for that user.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class Authority:
         self.jwt_key = jwt_key
         self.provider = provider
         self._user_claim = user_claim
-        self._reader_uids = reader_uids
+        self.reader_uids = frozenset((signer.uid, *reader_uids))
         self._user_ids = user_ids
         self._privileged_uids = privileged_uids
         self._replays = replay_cache
@@ -119,7 +119,9 @@ class Authority:
             return self._holder(auth, now_s)
         signer = self.signer
         if plugin == AUTH_PLUGIN_MUNGE and isinstance(signer, Signer):
-            return authenticate(frame, signer.key, now_s, self._replays, reader_uids=self._reader_uids)
+            return authenticate(
+                frame, signer.key, now_s, self._replays, reader_uids=self.reader_uids, reader_gid=signer.gid
+            )
         if plugin == AUTH_PLUGIN_SLURM and isinstance(signer, TokenSigner):
             return self._bearer(frame, auth, signer.key, now_s)
         if plugin == AUTH_PLUGIN_NONE and isinstance(signer, NoneSigner):
@@ -158,7 +160,7 @@ class Authority:
         return holder
 
     def _bearer(self, frame: Frame, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
-        claims = check_token(key, auth.token, now_s, contexts=AUTH_CONTEXTS, reader_uids=self._reader_uids)
+        claims = check_token(key, auth.token, now_s, contexts=AUTH_CONTEXTS, reader_uids=self.reader_uids)
         check_body(frame, claims.data)
         return Identity(claims.uid, claims.gid, claims.id)
 

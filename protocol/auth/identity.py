@@ -93,7 +93,7 @@ class FrameSigner(Protocol):
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
-        """The auth section of a frame of `version` with this body, for this reader alone (and root)."""
+        """The auth section of a frame of `version` with this body, for this reader alone."""
 
 
 class Signer(msgspec.Struct, frozen=True):
@@ -107,7 +107,7 @@ class Signer(msgspec.Struct, frozen=True):
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
-        """The auth section of a frame with this body; `restrict_uid` is the only uid that may read it (and root)."""
+        """The auth section of a frame with this body; `restrict_uid` is the only uid that may read it."""
         return sign(msg_type, body, self.key, self.uid, self.gid, now_s, restrict_uid=restrict_uid, ttl_s=self.ttl_s)
 
     def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
@@ -147,12 +147,13 @@ def authenticate(
     replay_cache: ReplayCache | None = None,
     *,
     reader_uids: Collection[int] = (),
+    reader_gid: int | None = None,
     allow_none: bool = False,
 ) -> Identity:
     """Whom the frame comes from. Raises the subclass of CredentialError that says what is wrong.
 
-    A credential that is restricted to a uid must be for one of `reader_uids` (none given: any, as root reads
-    everything); `allow_none` takes the word of auth/none frames.
+    A restricted credential must be for one of `reader_uids` and for `reader_gid`. Omit them only to examine recorded
+    traffic; servers use `Authority`, which always passes both. `allow_none` takes the word of auth/none frames.
     """
     auth = frame.auth
     if auth is None:
@@ -161,7 +162,7 @@ def authenticate(
         return Identity(auth.uid, auth.gid)
     if auth.plugin_id != AUTH_PLUGIN_MUNGE:
         raise UnsupportedPlugin(f"authentication plugin {auth.plugin_id} is not accepted")
-    credential = unseal(key, auth.token, now_s=now_s)
+    credential = unseal(key, auth.token, now_s=now_s, reader_gid=reader_gid)
     check_reader(credential.uid, credential.uid_restriction, reader_uids)
     check_body(frame, credential.payload)
     if replay_cache is not None:

@@ -70,7 +70,7 @@ def answer(request: bytes, signer: TokenSigner, asker: Identity, now_s: float) -
     if kind != _VERIFY:
         raise DecodeError("sack request", reason=f"of the unknown kind {kind}")
     try:
-        check_token(signer.key, _text(body), now_s, contexts=AUTH_CONTEXTS)
+        check_token(signer.key, _text(body), now_s, contexts=AUTH_CONTEXTS, reader_uids=(asker.uid,))
     except CredentialError:
         return _REFUSED
     return GENUINE

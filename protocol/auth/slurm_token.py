@@ -12,7 +12,7 @@ Claims, in all of them:
                  body of a launch credential, packed node addresses
 
 A launch or sbcast token also has `id`, the user's identity, as has a user's own under AuthInfo=use_client_ids.
-An sbcast token has `sbcast` instead of a payload.
+An sbcast token has `sbcast` instead of a payload. A net token has `netcred` and `net` (see `net_claims`).
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ import msgspec
 from protocol.auth.identity import TokenIdentity, check_reader
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
+from protocol.auth.net_claims import LegacyNetClaim, NetClaim
 from protocol.auth.tokens import TokenKey, open_token, read_token, seal_token
 from protocol.constants import AUTH_PLUGIN_SLURM, HASH_K12
 from protocol.frame import AuthSection
@@ -83,6 +84,8 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
     payload: str | None = None
     id: TokenIdentity | None = None
     sbcast: SbcastClaims | None = None
+    netcred: NetClaim | None = None
+    net: LegacyNetClaim | None = None
 
     @property
     def data(self) -> bytes:
@@ -106,7 +109,7 @@ class TokenSigner(msgspec.Struct, frozen=True):
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = NEWEST
     ) -> AuthSection:
-        """The auth section of a frame with this body; `restrict_uid` is the only uid that may read it (and root)."""
+        """The auth section of a frame with this body; `restrict_uid` is the only uid that may read it."""
         payload = bytes((HASH_K12,)) + body_digest(msg_type, body)
         return AuthSection(AUTH_PLUGIN_SLURM, self.token("auth", payload, version, now_s, restrict_uid=restrict_uid))
 
@@ -143,7 +146,7 @@ def check_token(
     limit: int = MAX_AUTH_TOKEN,
 ) -> Claims:
     """What a token says, once it is genuine, valid now, for one of `contexts` and for one of `reader_uids` (empty:
-    any, as root reads everything).
+    the restriction is not checked).
 
     Raises the subclass of CredentialError that says what is wrong.
     """

@@ -1,5 +1,7 @@
 """Launch credentials that node daemons believe."""
 
+import socket
+
 import pytest
 
 from protocol.auth import (
@@ -10,6 +12,7 @@ from protocol.auth import (
     Signer,
     TokenSigner,
 )
+from protocol.auth.tokens import read_token, seal_token
 from protocol.codec import decode_body, pack, unpack
 from protocol.constants import NO_VAL, MessageType
 from protocol.credential import (
@@ -29,6 +32,7 @@ from protocol.credential import (
 )
 from protocol.errors import EncodeError
 from protocol.frame import decode_frame
+from protocol.hostlist import expand
 from protocol.messages import CredentialBody, LaunchCredential, NodeAliasAddrs, SbcastCredential, StepId, UserIdentity
 from protocol.versions import Version
 from protocol.wire import Address, Bits
@@ -199,3 +203,35 @@ def test_signed_node_addresses_are_believed_of_the_controller_alone(signer, key)
     assert open_net_credential(text, Version.V24_11, key, 1000, signer_uids=(0, 64030)) == addresses
     with pytest.raises(ForgedCredential):
         open_net_credential(text, Version.V24_11, key, 1000, signer_uids=(0,))
+
+
+ADDRESSES = NodeAliasAddrs([Address("10.0.0.11", 6818), Address(), Address("fd00::3", 7000)], 3, "n[1-3]")
+
+
+def test_net_token_has_the_claims_that_slurm_reads():
+    claims = read_token(net_credential(ADDRESSES, Version.V24_11, TOKENS, 1000))
+    assert claims["netcred"]["addrs"] == [
+        {"name": "n1", "ip": "10.0.0.11", "port": 6818},
+        {"name": "n2", "ip": "0.0.0.0", "port": 0},
+        {"name": "n3", "ip": "fd00::3", "port": 7000},
+    ]
+    assert claims["net"]["addrs"] == {"10.0.0.11": socket.htons(6818), "0.0.0.0": 0, "fd00::3": socket.htons(7000)}
+
+
+@pytest.mark.parametrize("form", ["netcred", "net", "payload"])
+def test_net_token_is_read_in_each_of_its_forms(form):
+    claims = read_token(net_credential(ADDRESSES, Version.V24_11, TOKENS, 1000))
+    others = {"netcred", "net", "payload"} - {form}
+    token = seal_token(TOKEN_KEY, {name: value for name, value in claims.items() if name not in others})
+    opened = open_net_credential(token, Version.V24_11, TOKEN_KEY, 1000, signer_uids=(64030,))
+    assert dict(zip(expand(opened.node_list), opened.node_addrs, strict=True)) == dict(
+        zip(("n1", "n2", "n3"), ADDRESSES.node_addrs, strict=True)
+    )
+
+
+def test_net_credential_for_another_uid_is_refused():
+    payload = pack(ADDRESSES, Version.V24_11)
+    token = TOKENS.token("net", payload, Version.V24_11, 1000, restrict_uid=1001)
+    for text, key in ((CONTROLLER.seal(payload, 1000, 1001), KEY), (token, TOKEN_KEY)):
+        with pytest.raises(RestrictedCredential):
+            open_net_credential(text, Version.V24_11, key, 1000, signer_uids=(64030,), reader_uids=(0,))

@@ -94,9 +94,10 @@ def test_a_token_of_a_user_is_signed_by_sackd_under_a_context_of_its_own():
     assert CONTROLLER.identify(frame(context="sack"), NOW_S).uid == 1001
 
 
-def test_a_token_for_this_reader_and_any_token_for_root_are_read():
+def test_a_restricted_token_is_accepted_only_by_its_reader():
     assert CONTROLLER.identify(frame(ruid=64030), NOW_S).uid == 1001
-    assert Authority(CONTROLLER.signer).identify(frame(ruid=7), NOW_S).uid == 1001
+    with pytest.raises(RestrictedCredential):
+        Authority(CONTROLLER.signer).identify(frame(ruid=7), NOW_S)
 
 
 def test_a_token_does_not_pass_for_another_body_or_message():

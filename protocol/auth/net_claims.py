@@ -1,0 +1,62 @@
+"""Node addresses as the JSON claims of an auth/slurm "net" token.
+
+Slurm reads the `netcred` claim. The first releases of 23.11 and 24.05 know only the older `net` claim.
+"""
+
+from __future__ import annotations
+
+import socket
+
+import msgspec
+
+from protocol.hostlist import fold
+from protocol.wire import Address
+
+__all__ = ["LegacyNetClaim", "NetClaim"]
+
+_UNRESOLVED = "0.0.0.0"  # noqa: S104 Slurm rejects the whole token if one entry has no IP address.
+
+
+class NodeAddress(msgspec.Struct, frozen=True):
+    """One entry of the `netcred` claim."""
+
+    name: str
+    ip: str
+    port: int
+
+
+class NetClaim(msgspec.Struct, frozen=True):
+    """The `netcred` claim, with one entry per node."""
+
+    addrs: list[NodeAddress]
+
+    @classmethod
+    def from_nodes(cls, nodes: list[tuple[str, Address]]) -> NetClaim:
+        """Build the claim from pairs of node name and address."""
+        return cls([NodeAddress(name, at.host or _UNRESOLVED, at.port) for name, at in nodes])
+
+    def decode(self) -> tuple[str, list[Address]]:
+        """Return the hostlist and the addresses in its order. Raises ValueError."""
+        return fold([each.name for each in self.addrs]), [_address(each.ip, each.port) for each in self.addrs]
+
+
+class LegacyNetClaim(msgspec.Struct, frozen=True):
+    """The `net` claim: a hostlist and, in the same order, a map from IP address to port in network byte order."""
+
+    nodes: str
+    addrs: dict[str, int]
+
+    @classmethod
+    def from_claim(cls, claim: NetClaim) -> LegacyNetClaim:
+        """Convert a `netcred` claim. This form can hold only one node per IP address."""
+        by_ip = {each.ip: each for each in claim.addrs}
+        entries = [by_ip[ip] for ip in sorted(by_ip)]  # Tokens are serialised with sorted keys.
+        return cls(fold([each.name for each in entries]), {each.ip: socket.htons(each.port) for each in entries})
+
+    def decode(self) -> tuple[str, list[Address]]:
+        """Return the hostlist and the addresses in its order. Raises ValueError."""
+        return self.nodes, [_address(ip, socket.ntohs(port & 0xFFFF)) for ip, port in self.addrs.items()]
+
+
+def _address(ip: str, port: int) -> Address:
+    return Address() if ip == _UNRESOLVED else Address(ip, port)
