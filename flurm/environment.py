@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 from actors.backlog import Overloads
 from actors.environment import ControllerEnvironment, ControllerSystem
@@ -20,9 +21,11 @@ from actors.surroundings import Clock, Control, Ids
 from flurm.bridge.sackds import Sackds
 from flurm.bridge.shown.stats import Counters
 from flurm.config import Config
+from flurm.core.logins import has_ended
 from flurm.net import rpc
 from flurm.storage.layout import Store
 from protocol.auth import Authority
+from protocol.auth.jwt import TokenId
 
 __all__ = ["furnish"]
 
@@ -43,6 +46,7 @@ def furnish(
 ) -> ControllerEnvironment:
     """Give a system its environment, and return that."""
     published = published or Published()
+    authority.is_revoked = partial(_is_revoked, published)
     member, now_s = config.member_name, int(clock.time())
     system.env = env = ControllerEnvironment(
         config=config,
@@ -68,3 +72,8 @@ def furnish(
         env.blob_exchange = BlobExchange(member, peers, store.blobs, published, clock)
     system.observers.append(env.overloads)
     return env
+
+
+def _is_revoked(published: Published, token: TokenId) -> bool:
+    cluster = published.known_cluster
+    return cluster is not None and has_ended(cluster, *token)

@@ -1,4 +1,4 @@
-"""FLURM's own request to a controller: this token of the sender's is to count no more over HTTP.
+"""FLURM's own request to a controller: this token of the sender's is to count no more.
 
 It travels as REQUEST_FORWARD_DATA, which slurmctld does not serve, to an address that holds the token's times.
 """

@@ -54,7 +54,7 @@ from flurm.storage.errors import StorageError, StorageFull
 from flurm.threads import step_aside
 from protocol.auth import CredentialError, Identity, credential_id
 from protocol.auth.authority import identified
-from protocol.constants import MessageType
+from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame
 from protocol.messages import NodeRegistration, ReturnCodeText, WillRunResponse
@@ -400,7 +400,10 @@ class Service:
         self.refused[kind] = self.refused.get(kind, 0) + 1
 
     def _context(self, exchange: Exchange) -> Context:
-        return self.context(exchange.identity, exchange.frame.version, exchange.peer)
+        context = self.context(exchange.identity, exchange.frame.version, exchange.peer)
+        if (auth := exchange.frame.auth) is not None and auth.plugin_id == AUTH_PLUGIN_JWT:
+            context.token = auth.token
+        return context
 
     def context(self, who: Identity, version: int, peer: tuple[str, int]) -> Context:
         """What a request of his may look at now."""

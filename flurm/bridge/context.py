@@ -89,6 +89,8 @@ class Context:
     """Who asks, by his own machine, where the site goes by that (AuthInfo=use_client_ids)."""
     reports_waiting: Callable[[], int] = _no_reports
     """How many the accounting daemon or database has not taken yet."""
+    token: str | None = field(default=None, repr=False)
+    """The auth/jwt token that authenticated the request, if any."""
 
     def told_of(self, uid: int) -> TokenIdentity | None:
         """What the request says of a user: of nobody but who asks."""

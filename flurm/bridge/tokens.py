@@ -3,6 +3,8 @@
 As slurmctld answers it: nobody checks whether the user exists, and a lifespan with the highest bit set is none. 0 s
 mean half an hour, or `max_token_lifespan` where that is less. That limit and `disable_token_creation` bind everybody
 who is not privileged.
+
+A token that is requested with another token ends when that one expires or is logged out, even for root.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.replies import number
 from flurm.config import Config
 from flurm.core.commands import EndLogin
-from protocol.auth import make_user_token
+from protocol.auth import CredentialError, make_user_token
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S, MAX_USER_NAME
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -44,8 +46,12 @@ def answer(request: TokenRequest, context: Context) -> Answer:
         return MessageType.RESPONSE_AUTH_TOKEN, TokenResponse(token=None)
     if request.lifespan > _LONGEST_S or len(user_name) > MAX_USER_NAME:
         return number(Errno.ESLURM_AUTH_UNABLE_TO_GENERATE_TOKEN)
+    try:
+        ancestors = authority.lineage_of(context.token, context.now_s) if context.token else []
+    except CredentialError:  # The token has ended since the request was authenticated.
+        return number(Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
     usual_s = min(DEFAULT_LIFESPAN_S, config.max_token_lifespan or DEFAULT_LIFESPAN_S)
-    token = make_user_token(authority.jwt_key, user_name, context.now_s, request.lifespan or usual_s)
+    token = make_user_token(authority.jwt_key, user_name, context.now_s, request.lifespan or usual_s, ancestors)
     return MessageType.RESPONSE_AUTH_TOKEN, TokenResponse(token=token)
 
 

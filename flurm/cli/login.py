@@ -17,7 +17,7 @@ from flurm.cli.main import config_option
 from flurm.cli.status import page_of
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
-from flurm.client.login import NoToken, lifespan_s, login_token
+from flurm.client.login import SHORTENED, NoToken, granted_lifespan_s, lifespan_s, login_token
 from flurm.client.texts import span
 from flurm.config.addresses import is_loopback, named_to_others
 from flurm.config.nearby import USERS_SOCKET
@@ -44,7 +44,9 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
         except Refused as error:
             raise click.ClickException(f"no token: {error}") from error
     click.echo(f"{page.rstrip('/')}/login#{token}")
-    everyday.say(f"open this in a browser; whoever has it acts in your name for {span(seconds)}")
+    if (granted_s := granted_lifespan_s(token)) < seconds:
+        everyday.say(SHORTENED)
+    everyday.say(f"open this in a browser; whoever has it acts in your name for {span(granted_s)}")
     host = named_to_others(controller.addresses[0][0], config)
     if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
         port = config.http_port

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import cast
 
 from flurm.config import Config
+from protocol.auth.tokens import read_token
 from protocol.messages import TokenRequest, TokenResponse
 
-__all__ = ["NEEDED", "NoToken", "lifespan_s", "login_token"]
+__all__ = ["NEEDED", "SHORTENED", "NoToken", "granted_lifespan_s", "lifespan_s", "login_token"]
 
 USUAL_S = 12 * 3600
 NEEDED = "this cluster's slurm.conf needs AuthAltTypes=auth/jwt, and jwt_key where it has jwks"
+SHORTENED = "the new token expires with the token in SLURM_JWT; unset that variable to get a longer one"
 
 
 class NoToken(Exception):
@@ -27,3 +30,9 @@ def login_token(ask: Callable[[TokenRequest], TokenResponse], config: Config, se
     if not (token := ask(TokenRequest(lifespan=seconds or lifespan_s(config))).token):
         raise NoToken(f"no token: {NEEDED}")
     return token
+
+
+def granted_lifespan_s(token: str) -> int:
+    """Return the lifespan of a token that a controller has just issued."""
+    claims = cast("dict[str, int]", read_token(token))
+    return claims["exp"] - claims["iat"]

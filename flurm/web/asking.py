@@ -31,10 +31,9 @@ from actors.net import forwarding
 from actors.net.http_servers import PEER
 from actors.net.serving import CALL_TIMEOUT_S
 from flurm.bridge.users import user_name
-from flurm.core.logins import has_ended
 from flurm.net.persistent import TurnedDown
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
-from protocol.auth import CredentialError, ExpiredCredential, FrameSigner, Identity, NoCredential
+from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
 from protocol.codec import decode_body, decode_body_at, encode_body, unpack_at
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
@@ -78,13 +77,6 @@ class Asker:
         connected = request.scope.get("state", {}).get(PEER)
         if token:
             holder = authority.holder_of(token, system.env.clock.time())
-            cluster = system.env.published.known_cluster
-            if (
-                cluster
-                and holder.uid in cluster.ended_logins
-                and has_ended(cluster, holder.uid, *_times(system, token))
-            ):
-                raise ExpiredCredential("this token has ended with a logout")
         elif connected is not None:
             holder = Identity(connected.uid, connected.gid)
         else:
@@ -156,7 +148,7 @@ class Asker:
         return body
 
     def log_out(self, token: str) -> None:
-        """Have no controller take this token of his over HTTP any more. Raises TurnedDown, CredentialError."""
+        """Have no controller take this token of his any more. Raises TurnedDown, CredentialError."""
         self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_times(self.system, token).address))
 
     def _served(self, data: bytes) -> Frame:

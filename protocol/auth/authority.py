@@ -24,8 +24,8 @@ from protocol.auth.identity import (
     authenticate,
     check_body,
 )
-from protocol.auth.jwt import MAX_USER_NAME, JwtSigner, claimed_user, user_in
-from protocol.auth.munge import ANY, CredentialError, MungeKey, RestrictedCredential
+from protocol.auth.jwt import MAX_USER_NAME, JwtSigner, TokenId, claimed_user, lineage, user_in
+from protocol.auth.munge import ANY, CredentialError, ExpiredCredential, MungeKey, RestrictedCredential
 from protocol.auth.provider import ALGORITHM, ProviderKeys
 from protocol.auth.replays import ReplayCache
 from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, check_token, claims_in
@@ -93,6 +93,8 @@ class Authority:
         self._user_ids = user_ids
         self._privileged_uids = privileged_uids
         self._replays = replay_cache
+        self.is_revoked: Callable[[TokenId], bool] = lambda token: False
+        """Whether a logout has ended a token. Only a controller knows, and replaces this function."""
 
     @property
     def launch_key(self) -> MungeKey | TokenKey | None:
@@ -136,7 +138,20 @@ class Authority:
 
     def holder_of(self, token: str, now_s: float) -> Identity:
         """Whom a user's token was made for. Raises the subclass of CredentialError that says what is wrong."""
-        return self._known(user_in(self.claims_of(token, now_s), self._user_claim))
+        return self._verify_token(token, now_s)[1]
+
+    def lineage_of(self, token: str, now_s: float) -> list[TokenId]:
+        """Return the ancestors for a new token that is requested with this one. Raises CredentialError."""
+        return self._verify_token(token, now_s)[2]
+
+    def _verify_token(self, token: str, now_s: float) -> tuple[str, Identity, list[TokenId]]:
+        claims = self.claims_of(token, now_s)
+        name = user_in(claims, self._user_claim)
+        holder = self._known(name)
+        tokens = lineage(claims, holder.uid)
+        if any(map(self.is_revoked, tokens)):
+            raise ExpiredCredential("this token has ended with a logout")
+        return name, holder, tokens
 
     def claims_of(self, token: str, now_s: float) -> dict[str, Any]:
         """What a user's token says, if it is genuine and valid now. Raises CredentialError."""
@@ -165,8 +180,7 @@ class Authority:
         return Identity(claims.uid, claims.gid, claims.id)
 
     def _holder(self, auth: AuthSection, now_s: float) -> Identity:
-        holder = user_in(self.claims_of(auth.token or "", now_s), self._user_claim)
-        ids = self._known(holder)
+        holder, ids, _ = self._verify_token(auth.token or "", now_s)
         user = claimed_user(auth, holder, privileged=self.is_privileged(ids.uid))
         return ids if user == holder else self._known(user)
 

@@ -8,7 +8,8 @@ Slurm's daemons do.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -16,12 +17,15 @@ from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
 from protocol.auth.tokens import TokenKey, open_token, seal_token
 from protocol.constants import AUTH_PLUGIN_JWT
 from protocol.frame import AuthSection
+from protocol.logout import Logout
 
 __all__ = [
     "DEFAULT_LIFESPAN_S",
     "MAX_USER_NAME",
     "JwtSigner",
+    "TokenId",
     "claimed_user",
+    "lineage",
     "make_user_token",
     "token_user",
     "user_in",
@@ -29,6 +33,17 @@ __all__ = [
 
 DEFAULT_LIFESPAN_S = 1800
 MAX_USER_NAME = 256
+_ANCESTORS_CLAIM = "flurm_ancestors"
+_MAX_ANCESTORS = 8
+"""A token lists only its oldest ancestors, so that a long chain of tokens cannot push out the original login."""
+
+
+class TokenId(NamedTuple):
+    """The values by which a logout identifies a token."""
+
+    uid: int
+    issued_s: int
+    expires_s: int
 
 
 class JwtSigner(msgspec.Struct, frozen=True):
@@ -44,9 +59,23 @@ class JwtSigner(msgspec.Struct, frozen=True):
         return AuthSection(AUTH_PLUGIN_JWT, self.token, self.user_name)
 
 
-def make_user_token(key: TokenKey, user_name: str, now_s: float, lifespan_s: int = DEFAULT_LIFESPAN_S) -> str:
-    """A token for `user_name` that is valid for `lifespan_s` from now on."""
-    return seal_token(key, {"exp": int(now_s) + lifespan_s, "iat": int(now_s), "sun": user_name})
+def make_user_token(
+    key: TokenKey, user_name: str, now_s: float, lifespan_s: int = DEFAULT_LIFESPAN_S, ancestors: Sequence[TokenId] = ()
+) -> str:
+    """Return a token for `user_name` that is valid for `lifespan_s`, but no longer than any of its `ancestors`."""
+    expires_s = min([int(now_s) + lifespan_s, *(each.expires_s for each in ancestors)])
+    claims: dict[str, Any] = {"exp": expires_s, "iat": int(now_s), "sun": user_name}
+    if ancestors:
+        claims[_ANCESTORS_CLAIM] = ancestors[:_MAX_ANCESTORS]
+    return seal_token(key, claims)
+
+
+def lineage(claims: dict[str, Any], uid: int) -> list[TokenId]:
+    """Return a verified token's ancestors, oldest first, and then the token itself. Raises MalformedCredential."""
+    try:
+        return [*msgspec.convert(claims.get(_ANCESTORS_CLAIM, []), list[TokenId]), TokenId(uid, *Logout.of(claims))]
+    except (msgspec.ValidationError, ValueError, TypeError, OverflowError) as error:
+        raise MalformedCredential(f"the token has an invalid iat or {_ANCESTORS_CLAIM} claim") from error
 
 
 def token_user(key: TokenKey, text: str | None, now_s: float) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Callable
 from functools import partial
 
@@ -13,7 +14,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.help import help_text, parse_as
 from flurm.client.hints import meant
-from flurm.client.login import NEEDED
+from flurm.client.login import NEEDED, SHORTENED, granted_lifespan_s, lifespan_s
 from flurm.client.options import flag, maybe, shows_all, takes
 from flurm.client.scontrol import completing, entities, logs, power, reboot
 from flurm.client.scontrol.entities import asked, simple
@@ -21,6 +22,7 @@ from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.pairs import at_most_one
 from flurm.client.scontrol.show import ENTITIES, Settings, addresses, ping, show
 from flurm.client.shortened import Word, find, in_full
+from protocol.auth.jwt import DEFAULT_LIFESPAN_S
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.errno import errno_text
 from protocol.messages import (
@@ -167,6 +169,9 @@ def _token(words: list[str], controller: Callable[[], Controller]) -> int:
         raise CommandError(f"scontrol: error: no token: {error}") from error
     if not token:
         raise CommandError(f"scontrol: error: no token: {NEEDED}")
+    wanted_s = request.lifespan or min(DEFAULT_LIFESPAN_S, lifespan_s(controller().config))
+    if os.environ.get("SLURM_JWT") and granted_lifespan_s(token) < wanted_s:
+        print(f"scontrol: warning: {SHORTENED}", file=sys.stderr)
     print(f"SLURM_JWT={token}")
     return 0
 
