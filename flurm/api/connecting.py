@@ -13,7 +13,7 @@ from flurm.client.any_release import AnyRelease
 from flurm.client.connection import VERSION, configured
 from flurm.client.errors import NotSetUp
 from flurm.config import Config, ConfigError, load
-from flurm.config.nearby import CLIENT_CONF
+from flurm.config.nearby import CLIENT_CONF, with_system_defaults
 from flurm.config.roles import Role
 from protocol.constants import MessageType
 from protocol.schema import Record
@@ -39,7 +39,7 @@ class Connection(AnyRelease):
             raise Unreachable(f"{file}: expected a slurm.conf or a flurm.toml that exists")
         try:
             toml, named = (file, {}) if is_toml else (None, {"slurm_conf": str(file)})
-            config = load(toml, overrides=named, role=Role.COMMAND) if file else None
+            config = with_system_defaults(load(toml, overrides=named, role=Role.COMMAND)) if file else None
             super().__init__(configured(config))
         except (NotSetUp, ConfigError) as error:
             raise Unreachable(str(error)) from None

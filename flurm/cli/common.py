@@ -28,6 +28,7 @@ from flurm.config.nearby import (
     others_slurm_conf,
     passed_over,
     starter_of,
+    with_system_defaults,
 )
 from flurm.console.visible import visible
 from flurm.os_errors import told
@@ -246,7 +247,9 @@ def _holder_of(config: Config) -> int | None:
 
 def _is_roots(config: Config) -> bool:
     """Whether root runs the cluster of this machine, and the configuration, which names nothing else, is a user's."""
-    return config.state_dir != MACHINE_STATE and is_started(MACHINE_STATE) and not names_its_cluster(config)
+    if config.state_dir == MACHINE_STATE or not is_started(MACHINE_STATE):
+        return False
+    return not names_its_cluster(config) or with_system_defaults(config).state_dir == MACHINE_STATE
 
 
 def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options: Any) -> dict[str, Any]:

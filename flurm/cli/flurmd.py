@@ -117,14 +117,15 @@ def _check_node_line(conf: str, is_dynamic: bool) -> None:
 
 def _reader(path: str | Path | None, overrides: dict[str, object], token: str | None) -> Callable[[], Config]:
     """How the configuration is read, now and at every SIGHUP. With a token the node joins first. Raises as `_join`."""
-    from flurm.config import load
+    from flurm.config.load import ConfigFile
     from flurm.config.roles import Role
 
+    file = ConfigFile(path)
     claims = None if token is None else _join(token, path, overrides)
 
     def read_config() -> Config:
-        config = load(path, overrides=overrides, role=Role.NODE)
-        return config if claims is None else load(path, overrides=overrides | _of_token(claims, config), role=Role.NODE)
+        config = file.load(overrides=overrides, role=Role.NODE)
+        return config if claims is None else file.load(overrides=overrides | _of_token(claims, config), role=Role.NODE)
 
     return read_config
 

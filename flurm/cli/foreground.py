@@ -17,6 +17,7 @@ from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, t
 from flurm.cli.main import config_option
 from flurm.collector import hide_tables
 from flurm.config import ConfigError, find_file, load
+from flurm.config.load import ConfigFile
 from flurm.log_levels import NAMES
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import starting
@@ -56,7 +57,8 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     if machine := machine_as_before(config):
         log.info("the node keeps its name until a start without jobs on it", node=machine.hostname)
         config = load(named, machine=machine)
-    application = Application(config, named, read_config=lambda: load(named, machine=machine))
+    file = ConfigFile(named)
+    application = Application(config, named, read_config=lambda: file.load(machine=machine))
     try:
         serving.start_controller(application, log_file)
     except (StorageError, StartFailed, ConfigError, StartError) as error:

@@ -18,6 +18,7 @@ import flurm.config.nodes as nodes
 import flurm.config.power as power
 import flurm.config.settings as settings
 import flurm.config.slurm_table as slurm_table
+from flurm.config.directories import SYSTEM_DIRECTORIES, default_directory
 from flurm.config.errors import nearest
 from flurm.config.machine import Machine, this_machine
 from flurm.config.oddities import oddities_of
@@ -41,6 +42,23 @@ def find_file() -> str | None:
     """Return the configuration file to use where none is named: $FLURM_CONF, else the first standard one there is."""
     named = os.environ.get("FLURM_CONF")
     return named or next((each for each in STANDARD_FILES if Path(each).is_file()), None)
+
+
+class ConfigFile:
+    """The configuration file of a running daemon.
+
+    A daemon that started without one looks for it again at each reconfigure. Once a file has loaded, it stays the
+    daemon's file, so deleting it is an error and not a return to the defaults.
+    """
+
+    def __init__(self, path: str | Path | None) -> None:
+        self._path = path
+
+    def load(self, **options: Any) -> Config:
+        """Read the file with the options of `load`. Raises ConfigError."""
+        config = load(self._path or find_file(), **options)
+        self._path = config.source
+        return config
 
 
 def load(
@@ -73,13 +91,13 @@ class _Loader:
         slurm_table.check_words(given, self.file, self.warnings)
         site = self._site()
         base: dict[str, Any] = _machine_defaults(self.machine) | (site.settings if site else {})
-        if "slurmctld_port" in given:
+        if "slurmctld_port" in given and given["slurmctld_port"] != base.get("slurmctld_port"):
             base["slurmctld_port_count"] = 1  # a range of slurm.conf goes with its own first port
         base |= given
         if texts := slurm_table.read(self.file, self.warnings):
             base["slurm"] = dict(base.get("slurm", {})) | texts
             base |= slurm_table.own_settings(texts)
-        base |= self._patience(base, given) | self._directories(base)
+        base |= self._patience(base, given) | self._directories(base, site)
         base["slurmd"] = self._slurmd(base)
         base["controllers"] = self._controllers(base, site)
         base |= {"source": None if self.file.name == "defaults" else self.file.name}
@@ -108,23 +126,23 @@ class _Loader:
 
     def _patience(self, base: Mapping[str, Any], given: Mapping[str, object]) -> dict[str, int]:
         """How long a node may be silent, where nobody says it in seconds: as long as its missed heartbeats take."""
-        if "heartbeat_timeout" in given or ("heartbeat_timeout" in base and "node_down_threshold" not in given):
-            return {}
         interval, missed = (
             base.get(key, getattr(Config(), key)) for key in ("heartbeat_interval", "node_down_threshold")
         )
+        if "heartbeat_timeout" in given or ("heartbeat_timeout" in base and missed == Config().node_down_threshold):
+            return {}
         return {"heartbeat_timeout": interval * missed}
 
-    def _directories(self, base: Mapping[str, Any]) -> dict[str, str]:
+    def _directories(self, base: Mapping[str, Any], site: "from_slurm.Site | None") -> dict[str, str]:
         """Return every directory, absolute; what is not given lies where this user keeps such things."""
-        whole = self.machine.is_root and "state_dir" not in base
-        state = self._path(base.get("state_dir") or (MACHINE_STATE if whole else self.machine.state_home + "/flurm"))
-        usual = {"log_dir": "/var/log/flurm", "spool_dir": "/var/spool/flurm"} if whole else {}
-        usual = {
-            "log_dir": f"{state}/log",
-            "spool_dir": f"{state}/spool",
-            "checkpoint_dir": f"{state}/checkpoint",
-        } | usual
+        default_state = MACHINE_STATE if self.machine.is_root else f"{self.machine.state_home}/flurm"
+        state = self._path(base.get("state_dir") or default_state)
+        usual = {"log_dir": f"{state}/log", "spool_dir": f"{state}/spool", "checkpoint_dir": f"{state}/checkpoint"}
+        if self.machine.is_root and state == MACHINE_STATE and not (site and "state_dir" in site.settings):
+            for key in SYSTEM_DIRECTORIES.keys() - base.keys():
+                usual[key] = default_directory(
+                    key, usual[key], self.warnings, state_dir_is_explicit="state_dir" in base
+                )
         found = {key: self._path(base.get(key, value)) for key, value in usual.items()}
         optional = ("accounting_archive_dir", "jwks", "jwt_key", "munge_key", "munge_socket", "slurm_key")
         files = {key: self._path(base[key]) for key in optional if base.get(key)}
@@ -148,7 +166,7 @@ class _Loader:
         } | self.file.values(table, settings.SLURMD, ("slurmd",), ("controllers",))
         given["spool_dir"] = self._path(given["spool_dir"])
         given["controllers"] = self._addresses(table.get("controllers", []), ("slurmd", "controllers"), 6817)
-        return SlurmdConfig(**given)
+        return nodes.without_detected_topology(SlurmdConfig(**given), self.machine)
 
     def _controllers(self, base: Mapping[str, Any], site: "from_slurm.Site | None") -> tuple[ControllerAddress, ...]:
         if "controllers" not in self.file.table:

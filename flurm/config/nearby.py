@@ -21,14 +21,18 @@ import sys
 from operator import attrgetter
 from pathlib import Path
 
+import msgspec
+
 from flurm.config.drop_in import STANDARD_FILE, is_controller_here, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.in_jobs import cluster_named_in, has_started, is_in_a_job, is_jobs_cluster
-from flurm.config.load import MACHINE_STATE, find_file, load
+from flurm.config.load import MACHINE_STATE, STANDARD_FILES, find_file, load
+from flurm.config.machine import this_machine
 from flurm.config.munge_key import OWN_KEY
 from flurm.config.own_names import nodes_here
 from flurm.config.records import Config
 from flurm.config.roles import Role
+from flurm.config.toml_source import Source
 from flurm.threads import helper
 
 __all__ = [
@@ -48,6 +52,7 @@ __all__ = [
     "passed_over",
     "site_without_state",
     "starter_of",
+    "with_system_defaults",
 ]
 
 CLIENT_CONF = "slurm.conf"
@@ -69,20 +74,47 @@ def load_nearest() -> Config:
     try:
         own = load(named, role=Role.COMMAND)
     except ConfigError:
+        if named in STANDARD_FILES and not os.access(named, os.R_OK) and _machines_counts():
+            named = f"{MACHINE_STATE}/{CLIENT_CONF}"  # The file may be private because it holds a database password.
         if named is None or not is_slurm_conf(named):
             raise
         return load(None, overrides={"slurm_conf": named, "http_port": 0}, role=Role.COMMAND)
     if names_its_cluster(own):
-        return own
+        return with_system_defaults(own)
     slurm_conf = _slurm_conf(own.state_dir)
     return own if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug", role=Role.COMMAND)
+
+
+def with_system_defaults(config: Config) -> Config:
+    """Return the system configuration as root reads it if root runs its cluster, and any other one unchanged.
+
+    Defaults depend on who reads the file. With their own, users would look for the cluster's MUNGE socket in their
+    home directories. Raises ConfigError.
+    """
+    if config.source not in STANDARD_FILES or config.state_dir == MACHINE_STATE or not _machines_counts():
+        return config
+    if _is_bound(f"{config.state_dir}/{CONTROL_SOCKET}") and _port_of(config.state_dir) == config.slurmctld_port:
+        return config  # This user's own controller serves the file's port.
+    root = msgspec.structs.replace(this_machine(), user="root", is_root=True)
+    return load(config.source, machine=root, role=Role.COMMAND)
+
+
+def _port_of(state_dir: str) -> int | None:
+    """Return the port that the controller of a state directory advertises to clients."""
+    try:
+        return load(None, overrides={"slurm_conf": f"{state_dir}/{CLIENT_CONF}"}, role=Role.COMMAND).slurmctld_port
+    except ConfigError:
+        return None
 
 
 def names_its_cluster(own: Config) -> bool:
     """Whether a flurm.toml settles which cluster is meant: it was asked for by its name, or says which."""
     if own.source is None:
         return False
-    return bool(os.environ.get("FLURM_CONF")) or own.source != find_file() or _WHICH(own) != _WHICH(load(None))
+    if os.environ.get("FLURM_CONF") or own.source != find_file() or _WHICH(own) != _WHICH(load(None)):
+        return True
+    # A file with these tables cannot be combined with a slurm.conf, even if they only repeat the defaults.
+    return not Source.read(own.source).table.keys().isdisjoint(("nodes", "partitions"))
 
 
 def load_controllers(named: Path | None = None) -> Config:

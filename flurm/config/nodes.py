@@ -59,6 +59,17 @@ def _processors(name: str, given: Mapping[str, Any], warnings: list[str]) -> dic
     }
 
 
+def without_detected_topology(slurmd: SlurmdConfig, machine: Machine) -> SlurmdConfig:
+    """Unset socket, core and thread counts that only repeat the hardware, so that the omitted ones are still detected.
+
+    `cpus` always declares a topology of its own, as CPUs= does in slurm.conf.
+    """
+    keys = ("sockets", "cores_per_socket", "threads_per_core")
+    if slurmd.cpus is None and all(getattr(slurmd, key) in (None, getattr(machine, key)) for key in keys):
+        return msgspec.structs.replace(slurmd, **dict.fromkeys(keys))
+    return slurmd
+
+
 def local_node(machine: Machine, slurmd: SlurmdConfig, controller_host: str, warnings: list[str]) -> NodeConfig:
     """Return this host as a node: its hardware, with what [flurm.slurmd] says laid over it."""
     shape = {

@@ -109,3 +109,45 @@ def test_a_refused_credential_is_told_with_the_key_that_made_it(machine):
     refused = run(machine, "squeue", "root", FLURM_CONF="/mnt/root/flurm.toml")
     assert refused.exit == 1
     assert "takes no credential made with the key /mnt/root/wrong.key" in refused.stderr
+
+
+SYSTEM_FILE = "/etc/flurm/flurm.toml"
+
+
+def write_system_file(machine: Sandbox, lines: str, mode: int = 0o644) -> None:
+    """Create the file in a private /etc, because the host may have no /etc/flurm to mount over."""
+    script = """set -e
+        cd /mnt/etc; mkdir -p flurm slurm munge
+        mount -t overlay -o lowerdir=/mnt/etc:/etc overlay /etc
+        for each in flurm slurm munge; do mount -t tmpfs -o mode=755 tmpfs /etc/$each; done"""
+    succeeded(machine.run(script))
+    machine.write(SYSTEM_FILE, f"[flurm]\n{lines}\n", mode=mode)
+
+
+@pytest.mark.parametrize(
+    ("lines", "mode"),
+    [
+        ('slurmctld_host = "0.0.0.0"', 0o644),
+        pytest.param("slurmctld_port = 7001", 0o644, marks=thorough_only),
+        pytest.param('state_dir = "/var/lib/elsewhere"', 0o644, marks=thorough_only),
+        pytest.param('[[flurm.partitions]]\nname = "debug"', 0o644, marks=thorough_only),
+        pytest.param('cluster_name = "private"', 0o600, marks=thorough_only),
+    ],
+)
+def test_system_configuration_does_not_lock_users_out(machine, lines, mode):
+    write_system_file(machine, lines, mode)
+    succeeded(run(machine, "start", "root"))
+    assert succeeded(run(machine, "srun id -un")) == "alice\n"
+
+
+def test_reconfigure_reads_a_file_created_after_the_start(machine):
+    succeeded(run(machine, "start", "root"))
+    machine.write("/mnt/root/prolog", "#!/bin/sh\necho export CONFIGURED=yes\n", mode=0o755)
+    write_system_file(machine, 'kill_wait = 7\n[flurm.slurm]\nTaskProlog = "/mnt/root/prolog"')
+    succeeded(run(machine, "scontrol reconfigure", "root"))
+    assert "= 7 sec" in succeeded(run(machine, "scontrol show config | grep KillWait"))
+    succeeded(machine.run("until grep -q reconfigured /var/log/flurm/flurmd.log; do sleep 0.05; done"))
+    assert succeeded(run(machine, "srun printenv CONFIGURED", "root")) == "yes\n"
+
+    succeeded(machine.run(f"rm {SYSTEM_FILE}"))
+    assert f"{SYSTEM_FILE}: cannot read it" in run(machine, "scontrol reconfigure", "root").stderr

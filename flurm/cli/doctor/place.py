@@ -16,7 +16,7 @@ from flurm.client.connection import Controller, configured
 from flurm.client.errors import NotSetUp, Refused
 from flurm.config import Config, slurm_key_path
 from flurm.config.addresses import is_loopback
-from flurm.config.nearby import load_nearest, load_this_hosts, names_its_cluster
+from flurm.config.nearby import load_nearest, load_this_hosts, names_its_cluster, with_system_defaults
 from flurm.config.records import bracketed
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -39,7 +39,7 @@ class Place:
 
     def __init__(self, config_path: Path | None) -> None:
         self.config: Config = load_this_hosts(config_path)
-        self.meant: Config = self.config if names_its_cluster(self.config) else load_nearest()
+        self.meant: Config = with_system_defaults(self.config) if names_its_cluster(self.config) else load_nearest()
 
     @property
     def is_node_alone(self) -> bool:

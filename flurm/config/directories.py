@@ -1,0 +1,44 @@
+"""Default locations of the spool and log directories of the system-wide cluster.
+
+They are /var/spool/flurm and /var/log/flurm, whether or not the default state_dir is written out. Releases up to
+95a7e4d2 put them inside the state directory if it was. A node daemon that loses its spool forgets its running jobs,
+so a directory that is already in use always wins.
+"""
+
+import os
+from pathlib import Path
+
+__all__ = ["SYSTEM_DIRECTORIES", "default_directory"]
+
+SYSTEM_DIRECTORIES = {"log_dir": "/var/log/flurm", "spool_dir": "/var/spool/flurm"}
+
+
+def default_directory(key: str, nested: str, warnings: list[str], *, state_dir_is_explicit: bool) -> str:
+    """Return the default for `key`: its system directory, or `nested`, its place inside the state directory."""
+    system = SYSTEM_DIRECTORIES[key]
+    previous, other = (nested, system) if state_dir_is_explicit else (system, nested)
+    if not _is_owned(other):
+        return previous if os.access(previous, os.F_OK) else system
+    if not (_is_owned(previous) or _has_entries(previous)):
+        return other
+    if key == "spool_dir":
+        warnings.append(
+            f"both {previous} and {other} exist, so editing state_dir could move the spool: "
+            f'set spool_dir = "{previous}"'
+        )
+    return previous
+
+
+def _is_owned(directory: str) -> bool:
+    """Whether this user created the directory. A service account's controller creates an empty spool of its own."""
+    try:
+        return Path(directory).stat().st_uid == os.geteuid()
+    except OSError:
+        return False
+
+
+def _has_entries(directory: str) -> bool:
+    try:
+        return any(Path(directory).iterdir())
+    except OSError:
+        return False
