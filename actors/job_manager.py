@@ -33,7 +33,7 @@ from flurm.bridge import configure
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import JobEnded, ProgramsChanged, Rejected
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import acceptance, budget
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -97,6 +97,8 @@ class JobManager(GenServer[ControllerEnvironment]):
         """Have a command carried out; the answer where it is not. One that no rule has foreseen costs whoever sent it
         his request: did it end this process, he could end the cluster by sending it again."""
         try:
+            if (refusal := budget.check_command(self._cluster(), command)) is not None:
+                return refusal
             if isinstance(command, c.SubmitJob):
                 refusal = acceptance.check(self._cluster(), command)
                 if refusal is not None:

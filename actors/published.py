@@ -15,6 +15,7 @@ from flurm.bridge.shown.kept import KeptForms
 from flurm.bridge.shown.nodes import Load
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration, Status
+from flurm.sched.budget import OverBudget
 from flurm.sched.verdict import Verdict
 from flurm.storage.state import State
 from flurm.storage.writer import Counters, LogWriter
@@ -136,6 +137,8 @@ class Published:
     """By the number of a sibling: of its line, and of its session."""
     job_counters: JobCounters | None = None
     """Of the job manager."""
+    over_budget: OverBudget = OverBudget()
+    """The jobs that the queue manager left out of its last order."""
     verdicts: Mapping[int, Verdict] = {}
     cycles: CycleTimes | None = None
     """Of the scheduler engine."""

@@ -1,7 +1,7 @@
 """Queue manager: owns the order of the pending queue.
 
 Calls    QueueOrder(cluster, now_s) -> tuple of job ids, first to be considered first
-Effects  none
+Effects  publishes the jobs that the order leaves out because they exceed the scheduling budget
 Errors   a queue that cannot be put in order ends the process once, then it counts as empty (`Failures`)
 """
 
@@ -15,6 +15,7 @@ from actors import messages as m
 from actors.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, Ok, Reply, Sender
+from flurm.sched.budget import OverBudget
 from flurm.sched.queue import Queue
 
 
@@ -43,6 +44,7 @@ class QueueManager(GenServer[ControllerEnvironment]):
                     with self.system.env.failures.of("the order of the queue"):
                         queue = state.queue.following(cluster, now_s) if state.queue else Queue(cluster, now_s)
                     order = () if queue is None else queue.order
+                    self.system.env.published.over_budget = OverBudget() if queue is None else queue.over_budget
                     state = State(cluster, now_s, order, queue=queue)
                 return Reply(state.order, state)
         raise NotImplementedError(repr(request))

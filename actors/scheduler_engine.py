@@ -253,7 +253,8 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         duration_us = self._count(state, plugin, began, len(order), len(plan.starts))
         if plan.considered or not may_start.order:
             self.system.env.published.verdicts = plan.verdicts
-        plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *may_start.outlooks))
+        over_budget = self.system.env.published.over_budget.outlooks(cluster)
+        plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *may_start.outlooks, *over_budget))
         only_tells = plan.outlooks and not (plan.starts or plan.preemptions)
         state.gathers_until_s = min(state.resume_unasked_s, began + MAX_GATHERING_S) if only_tells else 0.0
         if plan.is_news:

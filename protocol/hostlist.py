@@ -18,12 +18,15 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, product
 
 __all__ = [
-    "LONGEST_NAME", "MAX_HOSTS", "HostlistError", "contains", "count", "difference", "expand", "fold", "fold_sorted",
-    "in_order", "intersect",
+    "LONGEST_NAME", "MAX_HOSTS", "HostlistError", "contains", "count", "difference", "expand", "expand_untrusted",
+    "fold", "fold_sorted", "in_order", "intersect",
 ]  # fmt: skip
 
 MAX_HOSTS = 1 << 20
 """More names than this are a mistake or an attack, and are refused."""
+
+MAX_UNTRUSTED_HOSTS, MAX_UNTRUSTED_LENGTH = 1 << 16, 1 << 20
+"""The limits on names and characters for a list that a daemon expands for a user."""
 
 LONGEST_NAME = 255
 """Longer names are refused where brackets make them: a short text can not ask for much memory."""
@@ -52,6 +55,14 @@ def expand(text: str | None) -> list[str]:
     for part in _parse(text or ""):
         names += part.names() if isinstance(part, _Expression) else part
     return names
+
+
+def expand_untrusted(text: str | None) -> list[str]:
+    """Expand a host list from a user's request, under limits that protect the daemon. Raises HostlistError."""
+    if text and (len(text) > MAX_UNTRUSTED_LENGTH or count(text) > MAX_UNTRUSTED_HOSTS):
+        limits = f"{MAX_UNTRUSTED_HOSTS} hosts or {MAX_UNTRUSTED_LENGTH} characters"
+        raise HostlistError(f"more than {limits} in {_clip(text)}")
+    return expand(text)
 
 
 def count(text: str | None) -> int:
@@ -205,6 +216,8 @@ def _read_expression(text: str, prefix: str, opening: int) -> tuple[_Expression,
         if closing < 0:
             raise HostlistError(f"a bracket without its end {_place(text, end)}")
         parts.append(_read_group(text, end + 1, closing))
+        if len(parts) > LONGEST_NAME:  # Each part adds a character, so the check below fails whatever follows.
+            break
         found = _LITERAL_END.search(text, closing + 1)
         end = found.start() if found else len(text)
         if end > closing + 1:

@@ -23,7 +23,7 @@ from flurm.core.outcome import is_operator
 from protocol import messages as wire
 from protocol.constants import ConfigRequestFlag, MessageType
 from protocol.errno import Errno
-from protocol.hostlist import HostlistError, expand
+from protocol.hostlist import HostlistError, expand_untrusted
 from protocol.schema import Record
 
 __all__ = [
@@ -145,7 +145,7 @@ def topology_info(request: wire.TopologyInfoRequest, context: Context) -> Answer
 def hostlist(request: wire.HostlistExpansionRequest, context: Context) -> Answer:
     """REQUEST_HOSTLIST_EXPANSION: the names that a hostlist stands for."""
     try:
-        names = expand(request.data)
+        names = expand_untrusted(request.data)
     except HostlistError:
         return number(Errno.ESLURM_INVALID_NODE_NAME)
     return MessageType.RESPONSE_HOSTLIST_EXPANSION, wire.HostlistExpansionResponse(",".join(names))

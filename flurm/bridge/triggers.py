@@ -12,6 +12,7 @@ from flurm.bridge.jobs.asked import PATH
 from flurm.core.around.triggers import armed
 from flurm.core.commands import ClearTriggers, ControllerEvent, SetTrigger
 from flurm.core.effects import Rejected
+from flurm.core.places.names import expansion_work
 from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import Trigger, TriggerResource
 from protocol import messages as wire
@@ -33,6 +34,10 @@ def set_trigger(record: wire.TriggerMessage, context: Context) -> Mapped:
         return Rejected(Refusal.INVALID_ARGUMENT)
     if len(asked.trigger_array_program or "") > PATH or len(asked.trigger_array_res_id or "") > _LONGEST_LIST:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
+    # The list is expanded whenever triggers are checked, so it may not be much larger than the cluster.
+    nodes = asked.trigger_array_res_id or ""
+    if expansion_work(nodes) > len(nodes) + 4 * len(context.cluster.nodes):
+        return Rejected(Refusal.INVALID_NODE_NAME)
     return for_jobs(SetTrigger(now_s=context.now_s, user_id=context.uid, trigger=trigger_of(asked, context.uid)))
 
 

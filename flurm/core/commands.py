@@ -258,6 +258,8 @@ class Outlook(Record, frozen=True):
     nodes: Mask = EMPTY
     is_heir: bool = False
     """Others give way so that it can have these nodes."""
+    hold_revision: int | None = None
+    """If set, the job is held, unless it was updated since this revision. Used from machine version 3."""
 
     def __post_init__(self) -> None:
         if type(self.nodes) is not Mask:

@@ -9,14 +9,17 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
+from itertools import filterfalse
 
 from flurm.core.jobs.arrays import next_task
+from flurm.core.jobs.budget import excess_work
 from flurm.core.policy.terms import terms_of
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
+from flurm.sched.budget import find_over_budget
 
 _Place = tuple[int, int, int, int, int, int]
 _ONE_BY_ONE = 100
@@ -36,11 +39,19 @@ class Queue:
     def __init__(self, cluster: Cluster, now_s: int) -> None:
         self._cluster, self._now_s = cluster, now_s
         self._tiers, self._might = _tiers(cluster), _might(cluster)
+        self._excess_work: dict[int, int] = {}
+        """By job id, for the ready jobs that count against the scheduling budget."""
         ids = sorted(cluster.pending)  # mostly that is their order already
         self._places = self._places_of(map(cluster.jobs.__getitem__, ids))
         self._begins = Begins((cluster.jobs[job_id] for job_id in ids if job_id not in self._places), now_s)
         self._ids = sorted(self._places, key=self._places.__getitem__)
-        self.order = tuple(self._ids)
+        self._set_order()
+
+    def _set_order(self) -> None:
+        expensive = sorted(self._excess_work.items(), key=lambda item: self._places[item[0]])
+        self.over_budget = find_over_budget(self._cluster, expensive)
+        left_out = {*self.over_budget.to_hold, *self.over_budget.deferred}
+        self.order = tuple(filterfalse(left_out.__contains__, self._ids) if left_out else self._ids)
 
     def following(self, cluster: Cluster, now_s: int) -> Queue:
         """The queue of another state: this one corrected, or a new one where that is less work."""
@@ -48,6 +59,7 @@ class Queue:
             return Queue(cluster, now_s)
         ids = {*self._begins.come(now_s), *changed_jobs(self._cluster, cluster)}
         self._cluster, self._now_s = cluster, now_s
+        work_before = {job_id: self._excess_work.pop(job_id) for job_id in self._excess_work.keys() & ids}
         for job_id in ids:
             self._begins.note(job_id, cluster, now_s)
         places = self._places_of(cluster.jobs[job_id] for job_id in ids if job_id in cluster.pending)
@@ -59,8 +71,8 @@ class Queue:
         else:
             for job_id in moved:
                 self._move(job_id, places.get(job_id))
-        if moved:
-            self.order = tuple(self._ids)
+        if moved or work_before or not self._excess_work.keys().isdisjoint(ids):
+            self._set_order()
         return self
 
     def _places_of(self, jobs: Iterable[Job]) -> dict[int, _Place]:
@@ -69,6 +81,8 @@ class Queue:
         for job in jobs:
             if is_ready(job, now_s):
                 spec = job.spec
+                if work := excess_work(self._cluster, spec):
+                    self._excess_work[job.id] = work
                 named = spec.partitions or (job.partition,)
                 if (rank := ranks.get(kind := (named, spec.qos, spec.reservation))) is None:
                     tier = max(self._tiers.get(name, 0) for name in named) + self._might.get(spec.qos, 0)

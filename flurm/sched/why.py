@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from itertools import islice, takewhile
 
 from flurm.core.jobs import arrays, dependencies, targets
+from flurm.core.jobs.budget import HOLD_REASON
 from flurm.core.jobs.defaults import misses_its_deadline, time_limit_of, with_usual_memory
 from flurm.core.nodes import reboots
 from flurm.core.places import licenses
@@ -25,6 +26,7 @@ from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY
+from flurm.sched.budget import DEFERRED_REASON
 from flurm.sched.shapes import duration_s
 from flurm.sched.timeline import YEAR_S, is_endless
 from flurm.sched.verdict import Verdict
@@ -39,13 +41,22 @@ _TOO_FEW_NODES = (Reason.BAD_CONSTRAINTS, Reason.PARTITION_CONFIG, Reason.PARTIT
 
 def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int) -> str:
     """Where no verdict is at hand, the job's record has to do."""
-    said = _not_in_the_queue(cluster, job, now_s)
+    said = _over_budget(job) or _not_in_the_queue(cluster, job, now_s)
     if said is None:
         verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
         said = _in_the_queue(cluster, job, verdict, verdicts, now_s)
         if verdict.start_s > now_s and not _stays_ahead(cluster, verdict):
             said += f"; {_when(cluster, job, verdict, now_s)}"
     return f"Job {arrays.shown_id(job)} {said}."
+
+
+def _over_budget(job: Job) -> str | None:
+    if not job.is_pending or job.reason_text not in (HOLD_REASON, DEFERRED_REASON):
+        return None
+    advice = "simplify its constraints, node lists or node counts with `scontrol update`"
+    if job.priority:
+        return f"is not being scheduled ({job.reason_text}): {advice}"
+    return f"is held ({job.reason_text}): {advice}, then run `scontrol release {_to_type(job)}`"
 
 
 def is_expected(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> bool:

@@ -85,7 +85,7 @@ def test_the_tasks_of_an_array_are_not_all_asked_whenever_one_of_them_starts_or_
 def test_there_is_a_bound_to_what_all_jobs_wait_for():
     w = world()
     job = w.submit(hold=True)
-    w.cluster = w.cluster.with_(conditions=MOST_AT_ONCE)
+    w.cluster = w.cluster.with_(conditions=MOST_AT_ONCE, dependent=w.cluster.dependent.set(1, MOST_AT_ONCE))
     assert w.refused(dependency=f"afterany:{job}") is Refusal.DEPENDENCY
     assert w.submit()
 

@@ -2,8 +2,22 @@
 
 import pytest
 
-from flurm.core.places.features import All, BadExpression, Feature, Variant, check, matches, names_in, parse, variants
+from flurm.core.places.features import (
+    All,
+    BadExpression,
+    Feature,
+    Variant,
+    check,
+    names_in,
+    parse,
+    variants,
+    which_match,
+)
 from flurm.core.records.enums import Refusal
+
+
+def matches(text, node_features):
+    return which_match(text, [("other",), tuple(node_features)])[1]
 
 
 @pytest.mark.parametrize(

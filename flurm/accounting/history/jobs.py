@@ -74,7 +74,7 @@ class _Search:
         """By job, and by task where just one is meant."""
         for each in cond.step_list or ():
             self._named[t.signed(each.step_id.sluid) or each.step_id.job_id, task_named(each)].append(each)
-        nodes = self._nodes = set(hostlist.expand(cond.used_nodes))
+        nodes = self._nodes = set(hostlist.expand_untrusted(cond.used_nodes))
         self._is_there = cache(lambda text: not nodes or not nodes.isdisjoint(hostlist.expand(text)))
         self._owner = cache(self._owner_of)
 

@@ -48,7 +48,7 @@ def _is_in_state(state: int, wanted: int) -> bool:
 def events(cond: wire.DbEventCond, draft: Draft, connection: sa.Connection) -> wire.DbdEvents:
     """DBD_GET_EVENTS."""
     start_s = t.NEVER if cond.cond_flags & EventCondFlag.OPEN else cond.period_start
-    nodes, most_cpus = set(hostlist.expand(cond.node_list)), cond.cpus_max or cond.cpus_min or t.NEVER
+    nodes, most_cpus = set(hostlist.expand_untrusted(cond.node_list)), cond.cpus_max or cond.cpus_min or t.NEVER
     return wire.DbdEvents(
         [
             wire.DbEvent(

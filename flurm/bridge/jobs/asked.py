@@ -25,7 +25,7 @@ from flurm.core.records.awaiting import SINGLETON
 from flurm.core.records.bits import bits_of
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
-from protocol.hostlist import HostlistError, expand, fold, fold_sorted
+from protocol.hostlist import HostlistError, expand_untrusted, fold, fold_sorted
 from protocol.messages import JobDescription
 
 __all__ = ["LONGEST", "asked", "dependencies_of", "is_too_long"]
@@ -129,7 +129,7 @@ def _fold_nodes(fields: Changes, distribution: int) -> Rejected | None:
         if not fields.get(field):
             continue
         try:
-            names = expand(str(fields[field]))
+            names = expand_untrusted(str(fields[field]))
         except HostlistError:
             return Rejected(Refusal.INVALID_NODE_NAME)
         if seen.intersection(names):

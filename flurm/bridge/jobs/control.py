@@ -19,6 +19,7 @@ from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, Suspend
 from flurm.core.effects import Rejected
 from flurm.core.jobs.acceptance import check_move, may_prefer
 from flurm.core.jobs.arrays import label, records_named, task_bound, tasks_of
+from flurm.core.jobs.budget import RequestBudget, excess_work
 from flurm.core.jobs.defaults import default_partition, time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
@@ -40,7 +41,7 @@ from protocol.constants import (
     KillFlag,
     SuspendOp,
 )
-from protocol.hostlist import HostlistError, expand
+from protocol.hostlist import HostlistError, expand_untrusted
 from protocol.versions import Version
 
 __all__ = ["cancel_step", "jobs_to_change", "kill", "kill_many", "notify", "requeue", "suspend", "top", "update"]
@@ -79,7 +80,20 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
         strict=bool(dependencies) and releases.refuses_what_never_fits(context.version),
         end_s=record.end_time if context.cluster.machine_version >= 2 else 0,
     )
-    return _check_move(context.cluster, command) or _check_devices(context.cluster, command) or for_jobs(command)
+    checks = _check_budget, _check_move, _check_devices
+    return next(filter(None, (check(context.cluster, command) for check in checks)), None) or for_jobs(command)
+
+
+def _check_budget(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+    """Reject an update that exceeds the scheduling budget. A job that is over budget may still be made cheaper."""
+    budget = RequestBudget(cluster)
+    for was, spec in _outcomes(cluster, command) if command.spec_changes else ():
+        is_evaluated = was.partitions != spec.partitions  # `_check_move` tries to place such a job.
+        if (is_evaluated or excess_work(cluster, spec) > excess_work(cluster, was)) and (
+            refusal := budget.charge(spec)
+        ):
+            return refusal
+    return None
 
 
 def _check_move(cluster: Cluster, command: UpdateJob) -> Rejected | None:
@@ -295,6 +309,8 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
 
 _MOST_NAMED = 200_000
 """A command line has room for no more jobs."""
+_MAX_TARGET_CHARACTERS, _MAX_TARGET_BITS = 4 << 20, 1 << 30
+"""The limits on the job ids in one request, as text and as bitmaps of array tasks."""
 
 
 class _Filter:
@@ -314,7 +330,7 @@ class _Filter:
         self._name = record.job_name
         self._partition = record.partition
         self._state = None if record.state == JOB_STATE_END else record.state
-        self._nodes = None if record.nodelist is None else set(expand(record.nodelist))
+        self._nodes = None if record.nodelist is None else set(expand_untrusted(record.nodelist))
         self.user_id = users.uid_of(record.user_name) if record.user_name else None
 
     @property
@@ -467,5 +483,11 @@ def _alone(target: Target | None, context: Context) -> Target | None:
 
 
 def _targets(texts: list[str], context: Context) -> list[Target]:
-    """Those of the texts that name a job."""
-    return [target for text in texts if (target := _target(text, 0, context)) is not None]
+    """Parse job ids, stopping at the first one that is invalid or exceeds the limits of a request."""
+    targets, bits = [], 0
+    for text in texts if sum(map(len, texts)) <= _MAX_TARGET_CHARACTERS else ():
+        target = _target(text, 0, context)
+        if target is None or (bits := bits + (target.tasks or 0).bit_length()) > _MAX_TARGET_BITS:
+            break
+        targets.append(target)
+    return targets

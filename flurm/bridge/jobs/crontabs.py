@@ -10,6 +10,7 @@ from flurm.bridge.replies import Form, number, to_wire
 from flurm.core.commands import SetCrontab, SubmitJob
 from flurm.core.effects import CrontabSet, Rejected
 from flurm.core.jobs import acceptance, recurring
+from flurm.core.jobs.budget import RequestBudget
 from flurm.core.outcome import is_operator, is_super_user
 from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.enums import Refusal
@@ -57,9 +58,10 @@ def write(request: wire.CrontabUpdateRequest, context: Context) -> Answer | Mapp
     if len(text) > MOST_CHARACTERS or len(request.jobs.job_req_list) > MOST_ENTRIES:
         too_long = f"a crontab has at most {MOST_ENTRIES} entries and {MOST_CHARACTERS} characters"
         return to_wire(Form.NUMBER, CrontabSet(refusal=Rejected(Refusal.PATHNAME_TOO_LONG, too_long)), context)
+    budget = RequestBudget(context.cluster)
     for record in descriptions_in(request):
         when = recurrence_of(record.crontab_entry)
-        job = _job(record, when, context)
+        job = _job(record, when, context, budget)
         if isinstance(job, Rejected):
             return to_wire(Form.NUMBER, CrontabSet(refusal=job, lines=when.lines), context)
         entries.append((when, job.with_(blobs={})))
@@ -79,7 +81,9 @@ def recurrence_of(entry: wire.CronEntry) -> Recurrence:
     return Recurrence(minutes, hours, days, months, weekdays | weekdays >> 7 & 1, either_day, lines)
 
 
-def _job(record: wire.JobDescription, when: Recurrence, context: Context) -> SubmitJob | Rejected:
+def _job(
+    record: wire.JobDescription, when: Recurrence, context: Context, budget: RequestBudget
+) -> SubmitJob | Rejected:
     if record.array_inx or record.deadline:
         return Rejected(Refusal.NOT_SUPPORTED, "a job that recurs is no array and has no deadline")
     record.begin_time = next_s(when, context.now_s)
@@ -90,5 +94,5 @@ def _job(record: wire.JobDescription, when: Recurrence, context: Context) -> Sub
     if isinstance(job, Rejected):
         return job
     job = job.with_(spec=job.spec.with_(cronspec=record.crontab_entry.cronspec or ""))
-    refusal = acceptance.check(context.cluster, job)
+    refusal = budget.charge(job.spec, job.dependencies) or acceptance.check(context.cluster, job)
     return job if refusal is None or refusal.code is Refusal.ACCOUNTING_POLICY else refusal  # the old ones go first

@@ -20,9 +20,10 @@ from flurm.bridge.shown.steps import layout_of
 from flurm.config.select_types import plugin_of_slurmd
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
+from flurm.core.jobs.budget import SCHEDULING_BUDGET
 from flurm.core.jobs.step_tasks import ARBITRARY, way_of
 from flurm.core.places import asks
-from flurm.core.places.names import BadNodeList, expand, names_unknown_nodes
+from flurm.core.places.names import BadNodeList, expand, expansion_work, names_unknown_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
@@ -52,6 +53,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     job = _job_of(record, context.cluster, context.version)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
+    if _exceeds_budget(record):
+        return Rejected(Refusal.PATHNAME_TOO_LONG)
     _leave_the_choice(record, job)
     if record.num_tasks == record.cpu_count == NO_VAL:
         _fill_the_nodes(record, job, context.cluster)
@@ -74,10 +77,18 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
 
 
+def _exceeds_budget(record: wire.StepCreateRequest) -> bool:
+    """Return whether a step's constraint or node lists are too expensive to evaluate in `apply`."""
+    lists = record.node_list, record.exc_nodes
+    if len(record.features or "") > PATH or any(len(text or "") > _LISTED for text in lists):
+        return True
+    return sum(map(expansion_work, lists)) > SCHEDULING_BUDGET
+
+
 def _leave_the_choice(record: wire.StepCreateRequest, job: Job) -> None:
     """Of more nodes than a step may have (-w n[1-8] -N2) any will do that its job has. A list of each task's node
     leaves none: srun may ask for all nodes of the job beside it, and the others would get a step without tasks."""
-    if not record.node_list or len(record.node_list) > _LISTED:
+    if not record.node_list:
         return
     try:
         named = set(expand(record.node_list))
@@ -172,8 +183,6 @@ def _not_built(record: wire.StepCreateRequest, job: Job, context: Context) -> Re
     """Why a step that asks for what FLURM cannot give yet is refused; None where it can."""
     if context.cluster.machine_version < 2 or signer_for(job.node_names, context) is None:
         return Refusal.NOT_SUPPORTED
-    if any(len(text or "") > _LISTED for text in (record.node_list, record.exc_nodes, record.features)):
-        return Refusal.PATHNAME_TOO_LONG
     if any(len(text) > _SHOWN for text in _of_gres(record, context.version).values()):
         return Refusal.INVALID_GRES
     return Refusal.NOT_SUPPORTED if record.launch_params.has_argv != bool(record.flags & StepFlag.ASYNC) else None

@@ -24,6 +24,7 @@ from flurm.bridge.reservations import refusal_by_groups
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
+from flurm.core.jobs.budget import RequestBudget
 from flurm.core.jobs.targets import ArrayRequest, parse_array
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec, Script
@@ -111,10 +112,13 @@ def in_parts(record: JobDescriptionList, context: Context, leader: _Maker, follo
     if not 0 < len(record.job_req_list) <= MOST_PARTS or context.cluster.machine_version < 2:
         return Rejected(Refusal.NOT_SUPPORTED)
     parts: list[SubmitJob] = []
+    budget = RequestBudget(context.cluster)
     for each in record.job_req_list:
         part = Rejected(Refusal.INVALID_ARRAY) if each.array_inx else (follower if parts else leader)(each, context)
         if isinstance(part, Rejected):
             return part
+        if (refusal := budget.charge(part.spec, part.dependencies)) is not None:
+            return refusal
         if parts and part.spec.user_id != parts[0].spec.user_id:
             return Rejected(Refusal.USER_ID_MISSING)
         if parts and part.spec.buffer_bytes is not None:
@@ -191,7 +195,8 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
     ).with_(**asked_for)
     if spec.acctg_freq and is_too_seldom(spec, context):
         return Rejected(Refusal.INVALID_ACCT_FREQ)
-    return spec, Script(argv=tuple(item for item in record.argv if item is not None)).with_(**own)
+    script = Script(argv=tuple(item for item in record.argv if item is not None)).with_(**own)
+    return RequestBudget(context.cluster).charge(spec) or (spec, script)
 
 
 def _with_full_nodes(spec: JobSpec) -> JobSpec:

@@ -10,9 +10,13 @@ down.
 PrologSlurmctld keeps a job CONFIGURING, EpilogSlurmctld keeps it COMPLETING, both as in slurmctld 22.05.
 """
 
+from collections import Counter
+
+from flurm.core import pools
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job, ProgramRun
+from flurm.core.records.memo import Memo
 from flurm.core.records.statuses import exit_parts
 from flurm.core.records.tables import with_mail
 
@@ -21,25 +25,40 @@ RESERVATION = "reservation"
 POWER = RESUME, SUSPEND, RESUME_FAIL = "resume", "suspend", "resume_fail"
 
 MOST_WAITING = 10_000
-"""Mails and triggers beyond so many unfinished programs are dropped; what a job waits for never is."""
+"""The capacity of the pool of unfinished programs. Only mails and triggers are dropped when it is full."""
 MOST_MAILS_OF_ONE_USER = 1000
 """Further ones are dropped, or one user's jobs would take the mails of all others and the administrators' triggers."""
 
 _NOT_CONFIGURING = ~(JobFlag.CONFIGURING | JobFlag.POWER_UP_NODE)
+_USAGE = Memo[None, Counter[int]]("programs")
 
 Variables = tuple[tuple[str, str], ...]
 
 
 def decide(cluster: Cluster, kind: str, programs: tuple[str, ...], now_s: int, **about: object) -> Cluster:
     """The cluster with one more program to run, whose id is the `next_program` of before."""
-    if kind in (MAIL, TRIGGER) and len(cluster.programs) >= MOST_WAITING:
-        return cluster
     number = cluster.next_program
     run = ProgramRun(id=number, kind=kind, programs=programs, decided_s=now_s).with_(**about)
+    if kind in (MAIL, TRIGGER) and len(cluster.programs) >= MOST_WAITING and not _fits_reserve(cluster, run):
+        return cluster
     cluster = cluster.with_(next_program=number + 1)
     if kind == MAIL and run.job is not None and cluster.mails.get(run.job.spec.user_id, 0) >= MOST_MAILS_OF_ONE_USER:
         return cluster
     return cluster.with_(programs=cluster.programs.set(number, run), mails=with_mail(cluster.mails, run, 1))
+
+
+def owner_of(run: ProgramRun) -> int:
+    """Return the uid that a program is charged to: the owner of its job or trigger, or else root."""
+    return run.job.spec.user_id if run.job is not None else run.user_id or 0
+
+
+def _fits_reserve(cluster: Cluster, run: ProgramRun) -> bool:
+    if cluster.machine_version < 3:
+        return False
+    cached = _USAGE.of(cluster)
+    if None not in cached:
+        cached[None] = Counter(map(owner_of, cluster.programs.values()))
+    return pools.admits(MOST_WAITING, cached[None], owner_of(run))
 
 
 def forget(cluster: Cluster, number: int) -> Cluster:

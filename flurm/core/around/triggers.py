@@ -9,8 +9,10 @@ A trigger that ran is gone unless it is permanent. Its program is run by `flurm.
 trigger, with the nodes, the job or the event as its last argument.
 """
 
+from collections import Counter
 from itertools import groupby
 
+from flurm.core import pools
 from flurm.core.around.programs import TRIGGER, decide
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import ClearTriggers, ControllerEvent, RunTriggers, SetTrigger
@@ -51,7 +53,7 @@ def set_trigger(cluster: Cluster, command: SetTrigger) -> Outcome:
     new = command.trigger.with_(user_id=command.user_id)
     if not may_set(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
-    if len(cluster.triggers) >= MOST_TRIGGERS:
+    if len(cluster.triggers) >= MOST_TRIGGERS and not _fits_reserve(cluster, command.user_id):
         return rejected(cluster, Refusal.MAX_JOBS)
     refusal = _misfit(cluster, new)
     if refusal is not None:
@@ -61,6 +63,11 @@ def set_trigger(cluster: Cluster, command: SetTrigger) -> Outcome:
         return rejected(cluster, Refusal.TRIGGER_DUPLICATE)
     number = cluster.next_trigger
     return Outcome(cluster.with_(triggers=cluster.triggers.set(number, new.with_(id=number)), next_trigger=number + 1))
+
+
+def _fits_reserve(cluster: Cluster, uid: int) -> bool:
+    usage = Counter(trigger.user_id for trigger in cluster.triggers.values())
+    return cluster.machine_version >= 3 and pools.admits(MOST_TRIGGERS, usage, uid)
 
 
 def _misfit(cluster: Cluster, new: Trigger) -> Refusal | None:

@@ -69,9 +69,10 @@ def _check_count(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     count = len(cluster.jobs) + cluster.tasks_without_record + command.task_count
     if count > min(settings.max_job_count, settings.max_job_id + 1 - settings.first_job_id):
         return Rejected(Refusal.MAX_JOBS)
-    if not bulk.has_room(cluster, bulk.size_of(command.spec, command.script)):
+    if not bulk.has_room(cluster, bulk.size_of(command.spec, command.script), command.spec.user_id):
         return Rejected(Refusal.MAX_JOBS, "too many jobs have long command lines or other texts")
-    return Rejected(Refusal.DEPENDENCY) if dependencies.are_too_many(cluster, command.dependencies) else None
+    has_room = dependencies.has_room(cluster, len(command.dependencies), command.spec.user_id)
+    return None if has_room else Rejected(Refusal.DEPENDENCY)
 
 
 def check_rules(cluster: Cluster, command: SubmitJob) -> Rejected | None:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Container
 from itertools import chain
 
+from flurm.core import pools
 from flurm.core.jobs.arrays import cancelled_of, each_record_of, records_of, records_with
 from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
 from flurm.core.records import namesakes
@@ -88,9 +89,11 @@ def _parse_job(kind: str, text: str, any_of: bool) -> Dependency | None:
     )
 
 
-def are_too_many(cluster: Cluster, asked: tuple[Dependency, ...]) -> bool:
-    """Whether there is no room for these conditions beside those of all waiting jobs."""
-    return bool(asked) and cluster.conditions + len(asked) > MOST_AT_ONCE
+def has_room(cluster: Cluster, count: int, uid: int | None) -> bool:
+    """Return whether `count` more conditions fit into the pool. Without a `uid`, the pool's reserve is not used."""
+    if not count or cluster.conditions + count <= MOST_AT_ONCE:
+        return True
+    return pools.admits_job(cluster, MOST_AT_ONCE, cluster.dependent, uid, count)
 
 
 def on(cluster: Cluster, asked: tuple[Dependency, ...]) -> tuple[Dependency, ...]:

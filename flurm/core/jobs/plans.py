@@ -116,6 +116,10 @@ def _is_still_waiting(cluster: Cluster, job: Job, now_s: int) -> bool:
 
 def told(job: Job, outlook: Outlook, now_s: int) -> Job:
     """The job with the outlook in its record."""
+    if outlook.hold_revision is not None:
+        if outlook.hold_revision != job.revision:
+            return job
+        job = job.with_(priority=0, hold="user", eligible_s=job.spec.begin_s)
     return job.with_(
         reason=outlook.reason,
         reason_text=outlook.text,

@@ -14,7 +14,7 @@ from flurm.core.jobs.step_tasks import ARBITRARY, cores_for, counts, is_packed, 
 from flurm.core.places import devices
 from flurm.core.places.asks import Ask, BadGres, asks_of, counts_in, valid_asks_of
 from flurm.core.places.demand import features_of
-from flurm.core.places.features import check, matches
+from flurm.core.places.features import check, which_match
 from flurm.core.places.means import Means, deal, least_of, suffice_together
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.oversubscription import WHOLE_NODES
@@ -156,7 +156,8 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
         room for room in _rooms(cluster, job, running, spec, asks)[spec.first_node :] if room.node not in wish.excluded
     ]
     if spec.features:
-        free = [room for room in free if matches(spec.features, features_of(cluster.nodes[room.node]))]
+        matches = which_match(spec.features, (features_of(cluster.nodes[room.node]) for room in free))
+        free = [room for room, is_match in zip(free, matches, strict=True) if is_match]
     if not required <= {room.node for room in free} or len(free) < max(spec.min_nodes, 1):
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     if spec.overlap and _has_no_memory(free, required, spec):

@@ -107,7 +107,7 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     if isinstance(changed, Rejected):
         return Outcome(cluster, changed)
     job = changed
-    if command.spec_changes and not bulk.has_room(cluster, bulk.size_of(job.spec, job.script)):
+    if command.spec_changes and not bulk.has_room(cluster, bulk.size_of(job.spec, job.script), _reserve_uid(job)):
         return rejected(cluster, Refusal.MAX_JOBS)
     if command.dependencies is not None:
         job = job.with_(dependencies=dependencies.on(cluster, command.dependencies))
@@ -127,6 +127,14 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     if is_set and not is_operator(cluster, command.user_id) and cluster.machine_version >= 2:
         return Outcome(cluster, Rejected(Refusal.PRIORITY_MAY_CHANGE))
     return Outcome(cluster)
+
+
+def _reserve_uid(job: Job) -> int | None:
+    """Return the user whose share of a full pool an update may use.
+
+    Single array tasks get none, because summing a pool once for each of them would take quadratic time.
+    """
+    return job.spec.user_id if job.array is None or job.array.task_id is None else None
 
 
 def _without_repeated(job: Job, changes: dict[str, object]) -> dict[str, object]:
@@ -210,7 +218,7 @@ def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected |
     for name in changes.get("partitions", ()):  # type: ignore[attr-defined]
         if name not in cluster.partitions:
             return Rejected(Refusal.INVALID_PARTITION_NAME)
-    if dependencies.are_too_many(cluster, command.dependencies or ()):
+    if not dependencies.has_room(cluster, len(command.dependencies or ()), _reserve_uid(job)):
         return Rejected(Refusal.DEPENDENCY)
     features = changes.get("features")
     if features and not may_require(cluster, str(features)):

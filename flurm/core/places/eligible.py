@@ -1,5 +1,7 @@
 """Which nodes could serve a demand, were they idle."""
 
+from functools import lru_cache
+
 from flurm.core.places import features
 from flurm.core.places.demand import Demand, demand_of, features_of
 from flurm.core.places.free import Layout
@@ -17,16 +19,23 @@ def eligible_nodes(cluster: Cluster, wanted: Wanted, partition: Partition) -> in
 def eligible_for(layout: Layout, demand: Demand, partition: Partition) -> int:
     """`eligible_nodes` for a demand: those with all features of the partition and a variant of the job's."""
     mask = 0
-    variants = features.variants(demand.features)
+    wanted = 0 if demand.features else -1
+    for variant in features.variants(demand.features) if demand.features else ():
+        wanted |= features.matching(variant.every, feature_masks(layout))
     for node, alike in layout.kinds:
         if (
-            alike & partition.node_mask
-            and (not demand.features or any(features.matches(each.every, features_of(node)) for each in variants))
+            alike & partition.node_mask & wanted
             and set(partition.features_required) <= set(features_of(node))
             and is_big_enough(demand, node)
         ):
             mask |= alike
     return mask & partition.node_mask & ~demand.excluded
+
+
+@lru_cache(maxsize=4)
+def feature_masks(layout: Layout) -> dict[str, int]:
+    """Return the mask of the nodes that have each active feature."""
+    return features.masks_by_feature((features_of(node), alike) for node, alike in layout.kinds)
 
 
 def is_big_enough(demand: Demand, node: Node) -> bool:

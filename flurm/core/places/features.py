@@ -8,14 +8,17 @@ needed beside that.
 """
 
 import re
-from collections.abc import Collection, Iterable
-from functools import lru_cache
+from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache, reduce
+from itertools import islice, product
+from operator import and_, or_
 
 import msgspec
 
 from flurm.core.records.enums import Refusal
 
 MOST_DEPTH = 20
+_MAX_COMBINATIONS = 64
 _TOKEN = re.compile(r"\s*(?:([&,|(\[\]])|(\)|[^\s&,|()\[\]*]+)(?:\*([0-9]{1,6}))?)")
 
 
@@ -118,26 +121,62 @@ def names_in(expression: Expression | str | None) -> set[str]:
     return set().union(*(names_in(part) for part in expression.parts))
 
 
-def matches(expression: "Expression | str | None", node_features: Collection[str]) -> bool:
-    """Whether a node with these features matches; counts are ignored, brackets are as `|` here."""
+def masks_by_feature(groups: Iterable[tuple[Iterable[str], int]]) -> dict[str, int]:
+    """Return the mask of the nodes that have each feature, given the features and the mask of each group of nodes."""
+    masks: dict[str, int] = {}
+    for names, mask in groups:
+        for name in names:
+            masks[name] = masks.get(name, 0) | mask
+    return masks
+
+
+def matching(expression: "Expression | str | None", masks: Mapping[str, int]) -> int:
+    """Return the mask of the nodes that match, or -1 for an empty expression.
+
+    Counts are ignored, and brackets are treated like `|`. The tree is walked once for all nodes.
+    """
     match expression:
-        case None | "":
-            return True
-        case str():
-            return matches(parse(expression), node_features)
         case Feature(name=name):
-            return name in node_features
+            return masks.get(name, 0)
+        case None | "":
+            return -1
+        case str():
+            return matching(parse(expression), masks)
         case All(parts=parts):
-            return all(matches(part, node_features) for part in parts)
+            return reduce(and_, [matching(part, masks) for part in parts])
         case Any(parts=parts) | Same(parts=parts) | Counted(parts=parts):
-            return any(matches(part, node_features) for part in parts)
+            return reduce(or_, [matching(part, masks) for part in parts])
         case InTurn(parts=parts, are_either=are_either):
-            holds = False
+            nodes = 0
             for part, is_either in zip(parts, are_either, strict=True):
-                if holds != is_either:
-                    holds = matches(part, node_features)
-            return holds
+                nodes = (or_ if is_either else and_)(nodes, matching(part, masks))
+            return nodes
     raise TypeError(f"no feature expression: {expression!r}")
+
+
+def which_match(text: str, node_features: Iterable[tuple[str, ...]]) -> list[bool]:
+    """Return for each of several nodes whether it matches an expression."""
+    bits: dict[tuple[str, ...], int] = {}
+    nodes = [bits.setdefault(each, 1 << len(bits)) for each in node_features]
+    found = matching(text, masks_by_feature(bits.items()))
+    return [bool(found & bit) for bit in nodes]
+
+
+def expanded_size(tree: Expression) -> tuple[int, int]:
+    """Count the alternatives that a tree's brackets stand for, and the terms in all of them, without expanding it."""
+    if not isinstance(tree, Same | All):
+        return 1, _count_terms(tree)
+    count, terms = int(isinstance(tree, All)), 0
+    for part_count, part_terms in map(expanded_size, tree.parts):
+        if isinstance(tree, All):
+            count, terms = count * part_count, terms * part_count + part_terms * count
+        else:
+            count, terms = count + part_count, terms + part_terms
+    return count, terms
+
+
+def _count_terms(tree: Expression) -> int:
+    return 1 if isinstance(tree, Feature) else 1 + sum(map(_count_terms, tree.parts))
 
 
 @lru_cache(maxsize=_MOST_KEPT)
@@ -154,10 +193,7 @@ def _choices(tree: Expression) -> list[Expression]:
         case Same(parts=parts):
             return [choice for part in parts for choice in _choices(part)]
         case All(parts=parts):
-            combinations: list[tuple[Expression, ...]] = [()]
-            for part in parts:
-                combinations = [(*done, choice) for done in combinations for choice in _choices(part)][:64]
-            return [All(parts) for parts in combinations]
+            return [All(each) for each in islice(product(*map(_choices, parts)), _MAX_COMBINATIONS)]
         case _:
             return [tree]
 

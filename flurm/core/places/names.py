@@ -6,6 +6,7 @@ job` echoes it. This is the small half of a host list that the core needs, readi
 
 import itertools
 import re
+from typing import NamedTuple
 
 from flurm.core.records.cluster import Cluster
 
@@ -19,6 +20,18 @@ class BadNodeList(ValueError):
     """The text is no node list; the message says which part is wrong."""
 
 
+class _Range(NamedTuple):
+    numbers: range
+    width: int
+
+
+class _Entry(NamedTuple):
+    """One entry of a node list before expansion: its literals and bracket groups, and how many names it stands for."""
+
+    pieces: list[str | list[_Range]]
+    size: int
+
+
 def known_nodes(cluster: Cluster, text: str) -> list[str] | None:
     """The cluster's nodes that a list, or ALL, names; None where it names none, or one that there is not."""
     try:
@@ -30,12 +43,18 @@ def known_nodes(cluster: Cluster, text: str) -> list[str] | None:
 
 def expand(text: str) -> list[str]:
     """The names that a node list stands for, in the order written. Raises BadNodeList."""
-    names: list[str] = []
-    for entry in split(text):
-        names += _expand_entry(entry)
-        if len(names) > MOST_NAMES:
-            raise BadNodeList(f"{text[:40]!r} stands for more than {MOST_NAMES} names")
-    return names
+    return ["".join(name) for entry in _parse(text) for name in itertools.product(*map(_spellings, entry.pieces))]
+
+
+def expansion_work(text: str | None) -> int:
+    """Estimate the work of `expand` without doing it: one unit per name, and more for very long names."""
+    if not text:
+        return 0
+    try:
+        entries = _parse(text)
+    except BadNodeList:
+        return len(text)
+    return len(text) // 4 + sum(entry.size * (1 + sum(map(_max_length, entry.pieces)) // 64) for entry in entries)
 
 
 def split(text: str) -> list[str]:
@@ -78,32 +97,52 @@ def mask_of_those_left(cluster: Cluster, text: str) -> int:
     return cluster.mask_of([name for name in expand(text) if name in cluster.nodes])
 
 
-def _expand_entry(entry: str) -> list[str]:
-    choices: list[list[str]] = []
+def _parse(text: str) -> list[_Entry]:
+    """Check a whole list before any name is built, in time proportional to the text. Raises BadNodeList."""
+    entries, total = [], 0
+    for entry in map(_parse_entry, split(text)):
+        entries.append(entry)
+        if (total := total + entry.size) > MOST_NAMES:
+            raise BadNodeList(f"{text[:40]!r} stands for more than {MOST_NAMES} names")
+    return entries
+
+
+def _parse_entry(entry: str) -> _Entry:
+    pieces: list[str | list[_Range]] = []
+    total = 1
     for literal, ranges, plain in _PART.findall(entry):
-        choices.append([plain or literal])
+        pieces.append(plain or literal)
         if ranges:
-            choices.append(_expand_ranges(ranges, entry))
+            group, size = _parse_ranges(ranges, entry)
+            pieces.append(group)
+            total = min(total * size, MOST_NAMES + 1)
         elif not plain:
             raise BadNodeList(f"empty brackets in {entry[:40]!r}")
-    total = 1
-    for choice in choices:
-        total *= len(choice)
     if total > MOST_NAMES:
         raise BadNodeList(f"{entry[:40]!r} stands for more than {MOST_NAMES} names")
-    return ["".join(parts) for parts in itertools.product(*choices)]
+    return _Entry(pieces, total)
 
 
-def _expand_ranges(ranges: str, entry: str) -> list[str]:
-    numbers: list[str] = []
+def _parse_ranges(ranges: str, entry: str) -> tuple[list[_Range], int]:
+    group, size = [], 0
     for piece in ranges.split(","):
-        numbers += _expand_range(piece, entry)
-        if len(numbers) > MOST_NAMES:
+        group.append(_parse_range(piece, entry))
+        if (size := size + len(group[-1].numbers)) > MOST_NAMES:
             raise BadNodeList(f"{entry[:40]!r} stands for more than {MOST_NAMES} names")
-    return numbers
+    return group, size
 
 
-def _expand_range(piece: str, entry: str) -> list[str]:
+def _spellings(piece: str | list[_Range]) -> list[str]:
+    if isinstance(piece, str):
+        return [piece]
+    return [str(number).zfill(width) for numbers, width in piece for number in numbers]
+
+
+def _max_length(piece: str | list[_Range]) -> int:
+    return len(piece) if isinstance(piece, str) else max(max(width, len(str(numbers[-1]))) for numbers, width in piece)
+
+
+def _parse_range(piece: str, entry: str) -> _Range:
     first, dash, last = piece.strip().partition("-")
     last = last if dash else first
     if (
@@ -115,7 +154,7 @@ def _expand_range(piece: str, entry: str) -> list[str]:
     low, high, width = int(first), int(last), len(first)
     if high < low or high - low >= MOST_NAMES:
         raise BadNodeList(f"range {piece!r} runs backwards or too far in {entry[:40]!r}")
-    return [f"{number:0{width}d}" for number in range(low, high + 1)]
+    return _Range(range(low, high + 1), width)
 
 
 def compress(names: list[str] | tuple[str, ...]) -> str:

@@ -20,12 +20,13 @@ from msgspec.structs import replace
 
 from flurm.core.places import features
 from flurm.core.places.dealing import Capacities
-from flurm.core.places.demand import Demand, features_of
+from flurm.core.places.demand import Demand
+from flurm.core.places.eligible import feature_masks
 from flurm.core.places.free import Free, Layout, mask_of
 from flurm.core.places.growing import first_enough
 from flurm.core.places.offers import most_cpus
 from flurm.core.places.switching import attempts
-from flurm.core.records.bits import bits_of
+from flurm.core.records.bits import bits_of, lowest
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.record import UNLIMITED
 
@@ -207,18 +208,20 @@ def _choose_variant(
     demand: Demand, free: Free, mask: int, variant: features.Variant, capacities: Capacities
 ) -> dict[int, int] | None:
     """Index and capacity of the nodes to use under one variant of the features, in the order to fill them."""
-    nodes = free.layout.nodes
     if demand.required and not variant.counts and _needs_no_others(demand, capacities):
         mask &= demand.required
-    indexes = [index for index in bits_of(mask) if capacities[index]]
     if variant.every is not None:
-        indexes = [index for index in indexes if features.matches(variant.every, features_of(nodes[index]))]
-    required = set(bits_of(demand.required))
+        mask &= features.matching(variant.every, feature_masks(free.layout))
+    if demand.required & ~mask or mask.bit_count() < demand.min_nodes:
+        return None
+    indexes = [index for index in bits_of(mask) if capacities[index]]
+    needed, usable = int(demand.required), mask_of(indexes) if variant.counts else 0
     for what, count in variant.counts:
-        with_it = [index for index in indexes if features.matches(what, features_of(nodes[index]))]
-        if len(with_it) < count:
+        with_it = usable & features.matching(what, feature_masks(free.layout))
+        if with_it.bit_count() < count:
             return None
-        required.update(with_it[:count])
+        needed |= lowest(with_it, count)
+    required = set(bits_of(needed))
     if not required.issubset(indexes) or len(indexes) < demand.min_nodes or len(required) > demand.max_nodes:
         return None
     first = {index: capacities[index] for index in sorted(required)}

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from flurm.core import pools
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.record import Record
@@ -55,6 +56,8 @@ def counted(job: Job) -> int | None:
     return size if size > SMALL else None
 
 
-def has_room(cluster: Cluster, size: int) -> bool:
-    """Whether there may be so much more text."""
-    return size <= SMALL or sum(cluster.bulky.values()) + size <= MOST
+def has_room(cluster: Cluster, size: int, uid: int | None) -> bool:
+    """Return whether `size` more characters fit into the pool. Without a `uid`, the pool's reserve is not used."""
+    if size <= SMALL or sum(cluster.bulky.values()) + size <= MOST:
+        return True
+    return pools.admits_job(cluster, MOST, cluster.bulky, uid, size)

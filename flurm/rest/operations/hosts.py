@@ -16,13 +16,13 @@ _NAMES, _LIST = Row("hostnames", TEXTS), Row("hostlist", TEXT)
 def _fold(call: Call) -> Result:
     if call.body.hostnames is None:
         raise Failure("expected hostnames", source="hostnames")
-    return {"hostlist": hostlist.fold(hostlist.expand(",".join(call.body.hostnames)))}
+    return {"hostlist": hostlist.fold(hostlist.expand_untrusted(",".join(call.body.hostnames)))}
 
 
 def _expand(call: Call) -> Result:
     if call.body.hostlist is None:
         raise Failure("expected hostlist", source="hostlist")
-    return {"hostnames": hostlist.expand(call.body.hostlist)}
+    return {"hostnames": hostlist.expand_untrusted(call.body.hostlist)}
 
 
 OPERATIONS = (

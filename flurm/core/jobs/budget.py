@@ -1,0 +1,161 @@
+"""Work budgets for the expressions in a user's request.
+
+Length limits are not enough, because expressions multiply: the scheduler tries every alternative of a constraint for
+every listed node count, license and reservation, and an update is applied to every record of an array. This module
+estimates that work without doing it. One unit is roughly the cost of looking at one node once.
+
+Only the leader uses the estimates, before it proposes a command, so they can change without a new machine version.
+"""
+
+from collections.abc import Iterator
+from operator import attrgetter
+
+from flurm.core import commands as c
+from flurm.core.effects import Rejected
+from flurm.core.jobs import arrays, dependencies
+from flurm.core.jobs.defaults import partition_names
+from flurm.core.jobs.kills import SIGKILL
+from flurm.core.jobs.targets import Target
+from flurm.core.outcome import may_touch
+from flurm.core.places import features, licenses, names
+from flurm.core.places.eligible import feature_masks
+from flurm.core.places.known import known_layout
+from flurm.core.records.awaiting import AFTERCORR
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import Dependency, JobSpec
+from flurm.core.records.memo import Memo
+from flurm.core.reservations.access import names_in
+
+__all__ = ["COMMAND_BUDGET", "HOLD_REASON", "SCHEDULING_BUDGET", "RequestBudget", "check_command", "excess_work"]
+
+SCHEDULING_BUDGET = 200_000
+"""The `excess_work` allowed for one request, and for all jobs of one user in one scheduling cycle."""
+COMMAND_BUDGET = 2_000_000
+"""The work allowed for applying the expressions of one command to all the job records that it affects."""
+HOLD_REASON = "request exceeds the scheduling budget"
+
+_FREE_WORK, _FREE_WORK_PER_NODE = 2000, 16
+"""The work that any job may cause in each of its partitions without being charged."""
+_PLACEMENT_WORK = 20
+"""The fixed cost of one placement attempt."""
+_DEPENDENCY_WORK = 2
+_TOO_COMPLEX = (
+    f"{HOLD_REASON}: use fewer alternatives in --constraint, --prefer, --nodes, --licenses and --reservation, "
+    "or shorter node and dependency lists"
+)
+_EXPRESSIONS = attrgetter(
+    "features", "prefer", "batch_features", "node_counts", "licenses", "reservation", "required_nodes", "excluded_nodes"
+)
+_ESTIMATES = Memo[tuple[object, ...], int]("partitions node_order shape_version", 256)
+
+
+class RequestBudget:
+    """The scheduling budget of one request, shared by the components of a heterogeneous job or a crontab's entries."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._spent = 0
+
+    def charge(self, spec: JobSpec, conditions: tuple[Dependency, ...] = ()) -> Rejected | None:
+        """Add a job to the request, and return the rejection if the request is now over budget."""
+        self._spent += excess_work(self._cluster, spec) + _DEPENDENCY_WORK * len(conditions)
+        if self._spent <= SCHEDULING_BUDGET:
+            return None
+        code = Refusal.INVALID_FEATURE if spec.features else Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+        return Rejected(Refusal.INVALID_PREFER if spec.prefer else code, _TOO_COMPLEX)
+
+
+def excess_work(cluster: Cluster, spec: JobSpec) -> int:
+    """Estimate the work of placing a job once, beyond what is free. The result is 0 for ordinary jobs."""
+    if not any(expressions := _EXPRESSIONS(spec)):
+        return 0
+    known, key = _ESTIMATES.of(cluster), (spec.partitions, expressions)
+    if (work := known.get(key)) is None:
+        work = known[key] = _estimate(cluster, spec)
+    return work
+
+
+def _estimate(cluster: Cluster, spec: JobSpec) -> int:
+    partitions, nodes = partition_names(cluster, spec), 0
+    for partition in filter(None, map(cluster.partitions.get, partitions)):
+        nodes |= partition.node_mask
+    placing = _constraint_work(cluster, spec.features, nodes)
+    if spec.prefer:
+        placing += _constraint_work(cluster, spec.prefer, nodes)
+    parsing = sum(len(text or "") for text in (spec.features, spec.prefer, spec.batch_features))
+    parsing += names.expansion_work(spec.required_nodes) + names.expansion_work(spec.excluded_nodes)
+    attempts = max(1, len(names_in(spec))) * len(licenses.alternatives(spec.licenses))
+    work = attempts * (parsing + max(1, len(spec.node_counts)) * placing)
+    return max(1, len(partitions)) * max(0, work - _FREE_WORK - _FREE_WORK_PER_NODE * len(cluster.nodes))
+
+
+def _constraint_work(cluster: Cluster, text: str | None, nodes: int) -> int:
+    """Estimate the work of trying each alternative of a constraint on the nodes that match it."""
+    try:
+        alternatives, terms = features.expanded_size(features.read(text)) if text else (1, 0)
+    except features.BadExpression:  # The rules that read the expression reject or ignore it.
+        alternatives, terms = 1, 0
+    work = alternatives * _PLACEMENT_WORK + terms
+    if alternatives == 1 or work > SCHEDULING_BUDGET:
+        return work + alternatives * nodes.bit_count()
+    masks = feature_masks(known_layout(cluster))
+    return work + sum((features.matching(each.every, masks) & nodes).bit_count() for each in features.variants(text))
+
+
+def check_command(cluster: Cluster, command: c.AnyCommand) -> Rejected | None:
+    """Reject a command that repeats long expressions for so many job records that it would stall `apply`."""
+    work = 0
+    for more in _command_work(cluster, command):
+        if (work := work + more) > COMMAND_BUDGET:
+            text = "too many jobs or array tasks for such long dependencies, constraints or node lists: name fewer"
+            return Rejected(Refusal.INVALID_ARRAY, text)
+    return None
+
+
+def _command_work(cluster: Cluster, command: c.AnyCommand) -> Iterator[int]:
+    match command:
+        case c.SubmitJob(dependencies=asked) if len(asked) > 1:
+            yield _dependency_work(asked, 1, command.task_count)
+        case c.UpdateJob():
+            yield from _update_work(cluster, command)
+            yield from _split_work(cluster, command.target)
+        case c.RequeueJob() | c.SuspendJob():
+            yield from _split_work(cluster, command.target)
+        case c.KillJob() if not _drops_tasks(cluster, command, command.target):
+            yield from _split_work(cluster, command.target)
+        case c.KillJobs():
+            for target in command.targets:
+                if command.admin_comment is not None or not _drops_tasks(cluster, command, target):
+                    yield from _split_work(cluster, target)
+
+
+def _drops_tasks(cluster: Cluster, command: c.KillJob | c.KillJobs, target: Target) -> bool:
+    """Return whether a command cancels pending array tasks, which does not split them into records."""
+    job = cluster.jobs.get(target.job_id)
+    return command.signal == SIGKILL and job is not None and may_touch(cluster, job, command.user_id)
+
+
+def _update_work(cluster: Cluster, command: c.UpdateJob) -> Iterator[int]:
+    changes, target = command.spec_changes, command.target
+    parsing = len(str(changes.get("features") or ""))
+    parsing += sum(names.expansion_work(str(changes.get(key) or "")) for key in ("required_nodes", "excluded_nodes"))
+    for job in arrays.records_named(cluster, target) if parsing or command.dependencies else ():
+        if job.is_pending:
+            records = 1 if target.tasks is None else (arrays.tasks_of(job) & target.tasks).bit_count()
+            yield records * parsing + _dependency_work(command.dependencies or (), records, arrays.how_many(job))
+
+
+def _dependency_work(asked: tuple[Dependency, ...], records: int, tasks: int) -> int:
+    # Under aftercorr, each task may get a record of its own with a copy of the other conditions.
+    may_split = len(asked) > 1 and any(each.kind == AFTERCORR for each in asked)
+    return _DEPENDENCY_WORK * len(asked) * (tasks if may_split else records)
+
+
+def _split_work(cluster: Cluster, target: Target) -> Iterator[int]:
+    """Estimate the work of copying an array's dependencies to the pending tasks that a command names."""
+    job = cluster.jobs.get(target.job_id)
+    if target.tasks is not None and job is not None and job.array is not None and job.array.waiting & ~target.tasks:
+        copies = (job.array.waiting & target.tasks).bit_count() * len(job.dependencies)
+        fits = dependencies.has_room(cluster, copies, job.spec.user_id)
+        yield _DEPENDENCY_WORK * copies if fits else COMMAND_BUDGET + 1

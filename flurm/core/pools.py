@@ -1,0 +1,38 @@
+"""The rule that divides a bounded pool (of handlers, memory, triggers and so on) between users.
+
+A pool's capacity goes to whoever asks first, so a user who is alone can have all of it. On top of the capacity lies a
+reserve of one quarter, which is open only to users who hold at most one sixteenth of the capacity. A user who fills a
+pool therefore cannot lock the others out.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+
+from flurm.core.records.cluster import Cluster
+
+__all__ = ["admits", "admits_job", "reserve_of"]
+
+
+def reserve_of(capacity: int) -> int:
+    """Return how much a pool may hold beyond its capacity."""
+    return capacity // 4
+
+
+def admits(capacity: int, usage: Mapping[int, int], uid: int, amount: int = 1) -> bool:
+    """Return whether a user may take `amount` more from a pool whose current usage by uid is given."""
+    if sum(usage.values()) + amount <= capacity:
+        return True
+    if usage.get(uid, 0) + amount > max(1, capacity // 16):
+        return False
+    # A user can exceed the capacity without asking, when an array splits into tasks. That must not use up the reserve.
+    return sum(min(held, capacity) for held in usage.values()) + amount <= capacity + reserve_of(capacity)
+
+
+def admits_job(cluster: Cluster, capacity: int, usage_by_job: Mapping[int, int], uid: int | None, amount: int) -> bool:
+    """Apply `admits` to a full pool in the replicated state. Such pools have a reserve from machine version 3."""
+    if uid is None or cluster.machine_version < 3:
+        return False
+    usage = Counter[int]()
+    for job_id, held in usage_by_job.items():
+        usage[cluster.jobs[job_id].spec.user_id] += held
+    return admits(capacity, usage, uid, amount)

@@ -1,0 +1,58 @@
+"""The scheduling budget: which pending jobs a cycle leaves out because their expressions are too expensive.
+
+A job that exceeds the budget by itself is held. New requests of that kind are rejected, so such a job comes from an
+earlier release, an import, or a cluster that has grown. The other expensive jobs of a user share one budget per cycle
+in queue order, and those that do not fit are deferred until the ones ahead of them leave the queue.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from flurm.core.commands import Outlook
+from flurm.core.jobs.budget import HOLD_REASON, SCHEDULING_BUDGET
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Reason
+
+__all__ = ["OverBudget", "find_over_budget"]
+
+DEFERRED_REASON = "earlier jobs of this user take up the scheduling budget"
+
+
+class OverBudget(NamedTuple):
+    """The ids of the jobs that a cycle leaves out."""
+
+    to_hold: tuple[int, ...] = ()
+    deferred: tuple[int, ...] = ()
+
+    def outlooks(self, cluster: Cluster) -> Iterator[Outlook]:
+        """Yield the updates that hold these jobs or set their pending reason."""
+        for job in filter(None, map(cluster.jobs.get, self.to_hold)):
+            if cluster.machine_version >= 3:
+                yield Outlook(job.id, Reason.HELD_USER, HOLD_REASON, hold_revision=job.revision)
+            elif job.reason_text != HOLD_REASON:
+                yield Outlook(job.id, Reason.BAD_CONSTRAINTS, HOLD_REASON)
+        for job in filter(None, map(cluster.jobs.get, self.deferred)):
+            if job.reason_text != DEFERRED_REASON:
+                yield Outlook(job.id, Reason.PRIORITY, DEFERRED_REASON)
+
+
+def find_over_budget(cluster: Cluster, work_by_job: Iterable[tuple[int, int]]) -> OverBudget:
+    """Apply the budget to pairs of job id and excess work, given in queue order."""
+    # The components of a heterogeneous job start together, so they are charged together.
+    groups: dict[int, dict[int, int]] = {}
+    for job_id, work in work_by_job:
+        parts = cluster.jobs[job_id].parts
+        groups.setdefault(parts[0] if parts else job_id, {})[job_id] = work
+    to_hold, deferred, spent = list[int](), list[int](), Counter[int]()
+    for group in groups.values():
+        uid, work = cluster.jobs[next(iter(group))].spec.user_id, sum(group.values())
+        if work > SCHEDULING_BUDGET:
+            to_hold += group
+            continue
+        spent[uid] += work
+        if spent[uid] > SCHEDULING_BUDGET:
+            deferred += group
+    return OverBudget(tuple(to_hold), tuple(deferred))
