@@ -15,7 +15,6 @@ Errors   a refusal is a value; an exception is a bug and crashes the process, bu
 
 from __future__ import annotations
 
-from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -29,7 +28,8 @@ from actors.names import CONSENSUS, NODE_MANAGER
 from actors.net.configurations import is_stale
 from actors.programs import backups
 from actors.programs.runner import Ended, KeeperGone, Programs
-from flurm.bridge import configure
+from flurm.bridge import configure, runtime_changes
+from flurm.bridge.released_fields import for_machine_version
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import JobEnded, ProgramsChanged, Rejected
@@ -48,7 +48,6 @@ PASS_ON_AGAIN_S = 0.05
 COLLECT_EVERY_S = 3600
 PRIMARY_LEADS = TriggerKind.PRI_CTLD_RES_OP | TriggerKind.PRI_CTLD_RES_CTRL
 BACKUP_LEADS = TriggerKind.PRI_CTLD_FAIL | TriggerKind.BU_CTLD_AS_CTRL
-_CONFIGURED = attrgetter("fingerprint", "accounting", "scheduling", "settings.slurm_user_id")
 
 log = structlog.get_logger(__name__)
 
@@ -62,6 +61,8 @@ class State(msgspec.Struct):
     purged_s: int = 0
     away: frozenset[str] | None = None
     """Backup controllers that are away, as long as a trigger waits for one."""
+    configured_version: int = 0
+    """The machine version that was active when this controller last proposed or checked its configuration."""
 
 
 class JobManager(GenServer[ControllerEnvironment]):
@@ -96,9 +97,12 @@ class JobManager(GenServer[ControllerEnvironment]):
     def _take(self, command: c.AnyCommand, sender: Sender, state: State) -> Rejected | None:
         """Have a command carried out; the answer where it is not. One that no rule has foreseen costs whoever sent it
         his request: did it end this process, he could end the cluster by sending it again."""
+        self._configure_if_version_changed(state)
         try:
             if (refusal := budget.check_command(self._cluster(), command)) is not None:
                 return refusal
+            if isinstance(command, c.Configure):
+                command = for_machine_version(command, self._cluster().machine_version)
             if isinstance(command, c.SubmitJob):
                 refusal = acceptance.check(self._cluster(), command)
                 if refusal is not None:
@@ -135,7 +139,7 @@ class JobManager(GenServer[ControllerEnvironment]):
 
     def _take_charge(self, state: State) -> None:
         with self._failures.of("the cluster's configuration"):
-            self._configure()
+            self._configure(state)
         self._programs.stop()  # what an earlier term of this controller began is begun anew
         with self._failures.of("programs around jobs"):
             self._follow_programs()
@@ -176,6 +180,7 @@ class JobManager(GenServer[ControllerEnvironment]):
 
     def _look_around(self, state: State) -> None:
         """What there is to do every second."""
+        self._configure_if_version_changed(state)
         with self._failures.of("programs around jobs"):
             self._follow_programs()
         if self.system.env.published.in_charge and keeps_up(self.system, CONSENSUS):
@@ -237,10 +242,17 @@ class JobManager(GenServer[ControllerEnvironment]):
     def terminate(self, reason: Any, state: State) -> None:
         self._programs.stop()
 
-    def _configure(self) -> None:
+    def _configure_if_version_changed(self, state: State) -> None:
+        """Propose the settings that had to be left out until a newer machine version became active."""
+        if self.system.env.published.in_charge and 0 < state.configured_version < self._cluster().machine_version:
+            with self._failures.of("the cluster's configuration"):
+                self._configure(state)
+
+    def _configure(self, state: State) -> None:
         """This controller's configuration is the cluster's now: say so where that makes a difference; but for one that
         a change of the cluster's has passed by."""
         cluster, reading = self._cluster(), self.system.env.reading
+        state.configured_version = cluster.machine_version
         if reading is not None and self.system.env.peers is not None and is_stale(reading, cluster):
             log.error(
                 "own configuration files are older than the cluster's configuration, which is kept: make them "
@@ -253,7 +265,9 @@ class JobManager(GenServer[ControllerEnvironment]):
             command = configure.command(config, now_s=now_s, keep_changes=True)
         else:
             command = configure.command_while_running(reading, config, now_s=now_s, keep_changes=True)
-        if _CONFIGURED(command) != _CONFIGURED(cluster):
+        command = runtime_changes.preserve(command, reading.config if reading else config, cluster)
+        command = for_machine_version(command, cluster.machine_version)
+        if not runtime_changes.is_applied(command, cluster):
             self._execute(command)
 
     def _pass_on(self, request: m.NodeRequest) -> None:

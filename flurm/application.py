@@ -21,6 +21,7 @@ from typing import Protocol
 import structlog
 
 import flurm.bridge.configure as configure
+import flurm.bridge.runtime_changes as runtime_changes
 from actors import messages as m
 from actors.accounting.courier import Courier
 from actors.accounting.embedded import Embedded
@@ -171,7 +172,7 @@ class Application:
     def _let_clients_in(self) -> None:
         assert self.system is not None
         if self.peering is None:
-            self._configure(configure.command(self.config, now_s=int(time.time()), keep_changes=True))
+            self._configure_at_start()
         if self.before_clients is not None:
             self.before_clients()
         if self.peering is None:
@@ -223,6 +224,17 @@ class Application:
         """Code that is to run must be able to go on with the state machine as it is. Raises machine.Unsupported."""
         assert self.system is not None
         machine.check(self.system.env.published.cluster.machine_version)
+
+    def _configure_at_start(self) -> None:
+        """Apply the configuration of a single controller before it serves clients."""
+        assert self.system is not None
+        published = self.system.env.published
+        command = configure.command(self.config, now_s=int(time.time()), keep_changes=True)
+        command = runtime_changes.preserve(command, self.config, published.cluster)
+        self._configure(command)
+        if not runtime_changes.is_applied(command, published.cluster):
+            # The newest machine version became active only while the first command was being committed.
+            self._configure(command)
 
     def _configure(self, command: Configure) -> Reply:
         assert self.system is not None

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
-import zlib
 from typing import Any
 
 import msgspec
 
-from flurm import __version__
 from flurm.bridge import users
+from flurm.bridge.fingerprints import fingerprint_of, is_same
 from flurm.bridge.nodes.programs import awaits_prologs
-from flurm.config import ConfigFiles, changed_s, config_files, in_force, shared_digest
+from flurm.config import ConfigFiles, changed_s, config_files, in_force
 from flurm.config.accounting import accounting_of
 from flurm.config.burst_buffer import terms_of
 from flurm.config.cpu_binds import bits_of_binding
@@ -49,16 +47,8 @@ class Reading(msgspec.Struct, frozen=True):
 def read_from(config: Config) -> Reading:
     """What belongs to a configuration that has just been loaded. Raises OSError, ConfigError."""
     check_texts(config)
-    fingerprint = _fingerprint(_settings(config), config)
+    fingerprint = command(config, now_s=0, keep_changes=True).fingerprint
     return Reading(config, fingerprint, changed_s(config), config_files(config))
-
-
-def is_same(fingerprint: str, other: str) -> bool | None:
-    """Whether two fingerprints are of files that say the same; None where that cannot be told, since they are of
-    different releases."""
-    *one, one_release = fingerprint.split("/")
-    *two, two_release = other.split("/")
-    return one == two if one_release == two_release else None
 
 
 def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
@@ -71,16 +61,16 @@ def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
             for node, each in zip(nodes, config.nodes, strict=True)
         )
     partitions = tuple(_partition(each, config) for each in config.partitions)
-    return Configure(
+    built = Configure(
         now_s=now_s,
         settings=settings,
         nodes=nodes,
         partitions=partitions,
-        fingerprint=_fingerprint(settings, config),
         keep_changes=keep_changes,
         accounting=accounting_of(config),
         scheduling=scheduling_of(config),
     )
+    return built.with_(fingerprint=str(fingerprint_of(built, config)))
 
 
 def command_while_running(reading: Reading, running: Config, *, now_s: int, keep_changes: bool) -> Configure:
@@ -88,15 +78,6 @@ def command_while_running(reading: Reading, running: Config, *, now_s: int, keep
     fingerprint is that of the files, and so is the cluster's name, another one of which the core refuses."""
     config = msgspec.structs.replace(in_force(running, reading.config), cluster_name=reading.config.cluster_name)
     return command(config, now_s=now_s, keep_changes=keep_changes).with_(fingerprint=reading.fingerprint)
-
-
-def _fingerprint(settings: Settings, config: Config) -> str:
-    """Three words between slashes: a hash of all that the command is made from, the time aside; one of what else the
-    controllers of a cluster have in common; the release, another one of which may hash otherwise. One that knows other
-    settings is another, whatever its number."""
-    data = msgspec.json.encode((settings, config.nodes, config.partitions), order="deterministic")
-    known = zlib.crc32(" ".join((*Settings.__struct_fields__, *Config.__struct_fields__)).encode())
-    return f"{hashlib.sha256(data).hexdigest()}/{shared_digest(config)}/{__version__}+{known:x}"
 
 
 def _settings(config: Config) -> Settings:

@@ -52,8 +52,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
 class NodeSetConfig(msgspec.Struct, frozen=True):
     """What the name of a NodeSet line stands for: these nodes, and all that have the feature.
 
-    partitions are those that name it. That is only shown, and so kept out of PartitionConfig: a release that adds a
-    field there takes every site's file for changed, and undoes what administrators have changed at run time.
+    partitions are those that name it. That is only shown.
     """
 
     nodes: str = ""

@@ -34,6 +34,8 @@ _CONFIGURED = (
     "real_memory_mib", "tmp_disk_mib", "weight", "features", "active_features", "gres", "system_cores",
     "system_memory_mib", "cpu_bind", "bcast_address",
 )  # fmt: skip
+CONFIGURED_NODE_FIELDS = _CONFIGURED + _PLACE
+"""The fields of a node that a changed configuration overwrites."""
 
 
 def configure(cluster: Cluster, command: Configure) -> Outcome:

@@ -1,0 +1,93 @@
+"""The configuration fingerprint, which tells whether the files were edited since the cluster was last configured.
+
+A fingerprint is stored as words joined by slashes. Releases 13b9d49 and 95a7e4d2 wrote three words: the generation, the
+shared digest and the release. Every release finds the generation in the first word and the release in the last.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from typing import NamedTuple
+
+import msgspec
+
+from flurm import __version__
+from flurm.bridge.released_fields import as_encoded_by_version_2
+from flurm.config import shared_digest
+from flurm.config.records import Config, NodeConfig, PartitionConfig
+from flurm.core.commands import Configure
+from flurm.core.records import encoding
+from flurm.core.records.cluster import Settings
+from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.power import Kept
+
+
+class Fingerprint(NamedTuple):
+    """The words of a fingerprint. Only `generation` and `portable` are computed alike by all releases."""
+
+    generation: str
+    """The state machine discards run-time changes when this word changes. It starts as a copy of `portable`."""
+    portable: str
+    """See `portable_digest`."""
+    definitions: str = ""
+    """A digest of everything that `scontrol` can override: nodes, partitions and power saving exclusions."""
+    settings: str = ""
+    shared: str = ""
+    """A digest of the remaining keys that all controllers must agree on."""
+    release: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> Fingerprint:
+        """Split a stored fingerprint of any release into its words."""
+        words = text.split("/")
+        return cls(*words) if len(words) == len(cls._fields) else cls(words[0], words[0], release=words[-1])
+
+    def __str__(self) -> str:
+        return "/".join(self)
+
+    @property
+    def is_from_first_release(self) -> bool:
+        """Whether 13b9d49 wrote the fingerprint. Later releases append a checksum to their version."""
+        return "+" not in self.release
+
+
+def fingerprint_of(command: Configure, config: Config) -> Fingerprint:
+    """Compute the fingerprint of a configuration and the command that was built from it."""
+    settings = command.settings
+    portable = portable_digest(settings, config)
+    definitions = _digest((command.nodes, command.partitions, settings.power.kept if settings.power else Kept()))
+    return Fingerprint(portable, portable, definitions, _digest(settings), shared_digest(config), _release())
+
+
+def portable_digest(settings: Settings, config: Config) -> str:
+    """Hash the settings, nodes and partitions exactly as 95a7e4d2 does, ignoring every field added since.
+
+    The result must never change: a leader of that release discards run-time changes if it computes another value.
+    """
+    known = as_encoded_by_version_2((settings, config.nodes, config.partitions))
+    return hashlib.sha256(msgspec.json.encode(known)).hexdigest()
+
+
+def is_same(fingerprint: str, other: str) -> bool | None:
+    """Return whether two fingerprints describe the same configuration, or None if their releases differ."""
+    one, two = fingerprint.split("/"), other.split("/")
+    return one[2:] == two[2:] if one[-1] == two[-1] else None
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(encoding.encoder().encode(_values(value))).hexdigest()[:32]
+
+
+def _values(value: object) -> object:
+    """Spell out every field. The encoder omits a default only if the field holds the very same object."""
+    if isinstance(value, msgspec.Struct):
+        value = msgspec.structs.astuple(value)
+    return [_values(each) for each in value] if isinstance(value, tuple) else value
+
+
+def _release() -> str:
+    """Identify the release. Code that knows other fields counts as another release, whatever its version number."""
+    records = (Settings, Node, Partition, Config, NodeConfig, PartitionConfig)
+    names = " ".join(name for record in records for name in record.__struct_fields__)
+    return f"{__version__}+{zlib.crc32(names.encode()):x}"

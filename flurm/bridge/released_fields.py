@@ -1,0 +1,104 @@
+"""The configuration fields that machine version 2 (release 95a7e4d2) knows.
+
+This table is frozen. A field that is added to one of these records needs no entry: it stays out of the portable digest,
+and out of `Configure` until version 3 is active.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from flurm.config.records import NodeConfig, PartitionConfig
+from flurm.core.commands import Configure
+from flurm.core.records.buffers import BufferTerms
+from flurm.core.records.cluster import Accounting, Settings
+from flurm.core.records.nodes import Node, Partition, Switch
+from flurm.core.records.power import Kept, PowerSaving
+from flurm.core.records.scheduling import Backfilling, Preempting, Priorities, Scheduling, Weights
+
+_VERSION_2: dict[type, str] = {
+    Configure: "settings nodes partitions fingerprint keep_changes accounting scheduling now_s request_id origin",
+    Settings: """
+        cluster_name slurm_user_id first_job_id max_job_id max_job_count max_array_size max_node_count min_job_age_s
+        kill_wait_s requeue_delay_s over_time_limit_min enforce_part_limits job_requeue max_launch_failures
+        requeue_exit requeue_exit_hold default_memory_per_cpu_mib default_memory_per_node_mib max_memory_per_cpu_mib
+        max_memory_per_node_mib memory_is_consumed least_loaded kill_invalid_dependency singletons_are_local
+        return_to_service priority_type user_may_top licenses switches prolog_slurmctld epilog_slurmctld
+        prolog_limit_s epilog_limit_s mail_program resume_timeout_s reboot_program user_triggers cpus_per_gpu
+        memory_per_gpu_mib selection jobs_may_spare_cores keeps_partitions keeps_partition_states power buffers
+        awaits_prologs prolog_repeats_from users_delete_reservations jobs_may_shrink takes_any_constraint
+        takes_any_preference takes_any_license_count""",
+    Switch: "name level nodes switches link_speed block_size",
+    PowerSaving: """
+        resume_program suspend_program resume_fail_program suspend_time_s suspend_timeout_s resume_rate suspend_rate
+        kept keeps_changes mends_nodes most_powered requeues_always""",
+    Kept: "nodes partitions states",
+    BufferTerms: """
+        directive allowed_users denied_users is_private tears_down_failures poll_s stage_in_s stage_out_s validate_s
+        other_s staged_tasks""",
+    Node: """
+        name index hostname address port cpus boards sockets cores_per_socket threads_per_core real_memory_mib
+        tmp_disk_mib weight bcast_address cpu_bind features active_features gres comment extra instance_id
+        instance_type declared partitions state flags reason reason_s reason_uid resume_s facts last_busy_s
+        used_cores used jobs completing_jobs exclusive_job shared_cores owner lost reboot found used_gres
+        system_cores system_memory_mib sleep power_s power_run has_told_address usual_place given_state
+        stays_drained""",
+    Partition: """
+        name nodes node_mask state is_default max_time_min default_time_min min_nodes max_nodes priority_tier
+        priority_job_factor default_memory_per_cpu_mib default_memory_per_node_mib max_memory_per_cpu_mib
+        max_memory_per_node_mib max_cpus_per_node max_cpus_per_socket over_subscribe max_share exclusive_user hidden
+        root_only disable_root_jobs requires_reservation least_loaded cpu_bind grace_time_s over_time_limit_min
+        preempt_mode allow_accounts deny_accounts allow_groups allow_qos deny_qos qos alternate allow_alloc_nodes
+        billing_weights max_jobs_per_user features_required dynamic_features node_sets cpus_per_gpu
+        memory_per_gpu_mib suspend_time_s suspend_timeout_s resume_timeout_s powers_down_on_idle""",
+    Accounting: "keeper is_named enforced stored tracks_wckeys has_extern_steps tracked",
+    Scheduling: "priorities preempting backfilling over_run_s reservation_prolog reservation_epilog",
+    Priorities: "weights flags favors_small max_age_s period_s half_life_s reset",
+    Weights: "age association fair_share size partition qos tres",
+    Preempting: "by modes exempt_s youngest_first reorders sends_user_signal slice_s",
+    Backfilling: """
+        depth window_s least_priority least_age_s most_tried most_of_a_partition most_of_a_user most_starts
+        limits_block""",
+    NodeConfig: """
+        name hostname address bcast_address port cpus boards sockets cores_per_socket threads_per_core
+        real_memory_mib tmp_disk_mib features gres weight state reason core_spec_count cpu_spec_list
+        mem_spec_limit_mib cpu_bind tres_weights restricted_cores_per_gpu""",
+    PartitionConfig: """
+        name nodes all_nodes alloc_nodes allow_accounts allow_groups allow_qos deny_accounts deny_qos alternate
+        cpu_bind default default_time def_cpu_per_gpu def_mem_per_gpu def_mem_per_cpu def_mem_per_node
+        disable_root_jobs exclusive_topo exclusive_user dynamic_features features_required grace_time hidden lln
+        max_cpus_per_node max_cpus_per_socket max_jobs_per_user max_mem_per_cpu max_mem_per_node max_nodes max_time
+        min_nodes over_subscribe over_time_limit power_down_on_idle preempt_mode priority_job_factor priority_tier
+        qos req_resv resume_timeout root_only select_type_parameters state suspend_time suspend_timeout topology
+        tres_billing_weights""",
+}
+
+
+def for_machine_version(command: Configure, version: int) -> Configure:
+    """Reset the fields that controllers of this machine version cannot decode, so that they are not written."""
+    return command if version >= 3 else _without_later_fields(command)
+
+
+def as_encoded_by_version_2(value: Any) -> Any:
+    """Convert records to the lists and dictionaries that 95a7e4d2 would encode for them."""
+    return _only_known(value, msgspec.to_builtins(value))
+
+
+@cache
+def _names(record: type) -> list[str]:
+    return _VERSION_2[record].split()
+
+
+def _without_later_fields(value: Any) -> Any:
+    if (record := type(value)) in _VERSION_2:
+        return record(**{name: _without_later_fields(getattr(value, name)) for name in _names(record)})
+    return tuple(map(_without_later_fields, value)) if record is tuple else value
+
+
+def _only_known(value: Any, encoded: Any) -> Any:
+    if (record := type(value)) in _VERSION_2:
+        return {name: _only_known(getattr(value, name), encoded[name]) for name in _names(record) if name in encoded}
+    return list(map(_only_known, value, encoded)) if record is tuple else encoded

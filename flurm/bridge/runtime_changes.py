@@ -1,0 +1,129 @@
+"""Decide whether changes made with `scontrol` survive when a controller starts or becomes the leader.
+
+They survive unless the configuration files were edited. The state machine only compares the first word of two
+fingerprints, the generation, so the leader decides here and proposes a command with the matching generation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from flurm.bridge import configure
+from flurm.bridge.fingerprints import Fingerprint, portable_digest
+from flurm.config.records import Config, PartitionConfig
+from flurm.core.commands import Configure
+from flurm.core.configuration import CONFIGURED_NODE_FIELDS
+from flurm.core.records.cluster import Cluster, Settings
+from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.record import UNLIMITED
+
+R = TypeVar("R", Node, Partition)
+
+_IGNORED_BY_FIRST_RELEASE = frozenset({
+    "bcast_address", "cpu_bind", "system_cores", "system_memory_mib", "max_cpus_per_socket", "node_sets",
+    "cpus_per_gpu", "memory_per_gpu_mib", "suspend_time_s", "suspend_timeout_s", "resume_timeout_s",
+    "powers_down_on_idle",
+})  # fmt: skip
+"""The configured fields of nodes and partitions that 13b9d49 did not store."""
+
+
+def preserve(command: Configure, config: Config, cluster: Cluster) -> Configure:
+    """Adjust a command built from `config` so that it discards run-time changes only if the files were edited."""
+    if not cluster.fingerprint:
+        return command
+    new, stored = Fingerprint.parse(command.fingerprint), Fingerprint.parse(cluster.fingerprint)
+    if stored.is_from_first_release:
+        return _from_first_release(command, config, cluster)
+    if _is_edited(command, config, cluster):
+        # The portable digest does not cover an edit of a newer key.
+        return command.with_(keep_changes=new.generation != stored.generation)
+    fingerprint = str(new._replace(generation=stored.generation))
+    if cluster.machine_version < 3 and not stored.definitions and new.portable == stored.portable:
+        # A leader of 95a7e4d2 that finds any other fingerprint than its own brings deleted partitions back.
+        fingerprint = cluster.fingerprint
+    not_deleted = tuple(each for each in command.partitions if each.name in cluster.partitions)
+    return command.with_(fingerprint=fingerprint, partitions=not_deleted)
+
+
+def is_applied(command: Configure, cluster: Cluster) -> bool:
+    """Return whether the cluster already has the fingerprint and all settings of a command."""
+    return (
+        command.fingerprint == cluster.fingerprint
+        and command.accounting == cluster.accounting
+        and command.scheduling == cluster.scheduling
+        and command.settings == _stored_settings(command, cluster)
+    )
+
+
+def _is_edited(command: Configure, config: Config, cluster: Cluster) -> bool:
+    new, stored = Fingerprint.parse(command.fingerprint), Fingerprint.parse(cluster.fingerprint)
+    if new.release == stored.release:
+        # Settings that differ although all keys are equal were only derived differently.
+        return new.definitions != stored.definitions or (
+            new.settings != stored.settings and new.shared != stored.shared
+        )
+    if new.definitions == stored.definitions or new.portable == stored.portable:
+        return False
+    # Another release may derive other settings from the same files, so hash the settings that it has stored.
+    return portable_digest(_stored_settings(command, cluster), config) != stored.portable
+
+
+def _stored_settings(command: Configure, cluster: Cluster) -> Settings:
+    """Return the cluster's settings without run-time changes of the power saving exclusions."""
+    stored, configured = cluster.settings.power, command.settings.power
+    if stored is None or configured is None:
+        return cluster.settings
+    return cluster.settings.with_(power=stored.with_(kept=configured.kept))
+
+
+def _from_first_release(command: Configure, config: Config, cluster: Cluster) -> Configure:
+    """Carry the stored nodes and partitions in the command, completed by the keys that 13b9d49 ignored."""
+    stored = Fingerprint.parse(cluster.fingerprint)
+    readings = _first_release_readings(config)
+    old_config = next((each for each in readings if portable_digest(cluster.settings, each) == stored.portable), None)
+    if old_config is None:
+        return command
+    old = configure.command(old_config, now_s=command.now_s, keep_changes=True)
+    nodes = tuple(
+        _merge(before, now, cluster.nodes.get(now.name, now), CONFIGURED_NODE_FIELDS)
+        for before, now in zip(old.nodes, command.nodes, strict=True)
+    )
+    partitions = dict(sorted(cluster.partitions.items()))
+    for before, now in zip(old.partitions, command.partitions, strict=True):
+        if now.name in partitions:
+            partitions[now.name] = _merge(before, now, partitions[now.name], Partition.__struct_fields__)
+    # The state machine must take these records even if the generation happens to be the same.
+    is_new_generation = Fingerprint.parse(command.fingerprint).generation != stored.generation
+    return command.with_(nodes=nodes, partitions=tuple(partitions.values()), keep_changes=is_new_generation)
+
+
+def _merge(before: R, now: R, stored: R, fields: Iterable[str]) -> R:
+    """Return the record as it is configured now, with the fields that were changed at run time."""
+    values = {name: getattr(stored, name) for name in fields if name not in _IGNORED_BY_FIRST_RELEASE}
+    return now.with_(**{name: value for name, value in values.items() if value != getattr(before, name)})
+
+
+def _first_release_readings(config: Config) -> list[Config]:
+    """List the ways in which 13b9d49 may have parsed the same files."""
+    own = config.slurmd
+    differences: tuple[Callable[[PartitionConfig], PartitionConfig], ...] = (
+        # It read SuspendTime=INFINITE as unset.
+        lambda each: replace(each, suspend_time=None) if each.suspend_time == UNLIMITED else each,
+        # Partitions in flurm.toml did not inherit disable_root_jobs.
+        lambda each: (
+            replace(each, disable_root_jobs=False) if config.disable_root_jobs and not config.slurm_conf else each
+        ),
+        # The embedded node did not join the partitions named in [flurm.slurmd].
+        lambda each: (
+            replace(each, nodes=each.nodes[:-1])
+            if each.name in own.partitions and not each.all_nodes and each.nodes[-1:] == (own.node_name,)
+            else each
+        ),
+    )
+    readings = [config.partitions]
+    for undo in differences:
+        readings += [tuple(map(undo, partitions)) for partitions in readings]
+    return [replace(config, partitions=partitions) for partitions in dict.fromkeys(readings)]

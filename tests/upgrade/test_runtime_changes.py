@@ -1,0 +1,230 @@
+"""Changes made with `scontrol` survive upgrades from the real earlier releases, unless the files were edited."""
+
+import json
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from flurm.bridge import configure, runtime_changes
+from flurm.bridge.released_fields import for_machine_version
+from flurm.config import load
+from flurm.core import commands as c
+from flurm.core import machine, snapshot
+from flurm.core.apply import apply
+from flurm.core.records.cluster import Cluster
+from tests.faults.controllers import Controllers, why_not
+from tests.faults.daemons import Daemons
+from tests.thorough import thorough_only
+from tests.upgrade.released import FIRST, PACKAGES, SECOND, TODAY, running, unpack
+
+SITE = """\
+ClusterName=site
+SlurmctldHost=localhost
+RequeueExit=7
+NodeName=n[1-2] CPUs=4 RealMemory=1000 CoreSpecCount=1
+PartitionName=debug Nodes=ALL Default=YES MaxTime=10 MaxCPUsPerSocket=2 SuspendTime=INFINITE
+PartitionName=spare Nodes=n2
+"""
+TOML = """\
+[flurm]
+disable_root_jobs = true
+embedded_node = true
+slurmd = { node_name = "n2", partitions = ["debug"] }
+nodes = [{ name = "n1" }]
+partitions = [{ name = "debug", nodes = "n1" }]
+"""
+WRITE_SNAPSHOTS = """
+import json, sys
+from flurm.bridge import configure
+from flurm.config import ConfigError, load
+from flurm.core import commands as c, machine, snapshot
+from flurm.core.apply import apply
+
+found = {}
+for path in sys.argv[1:]:
+    try:
+        config = load(path) if path.endswith(".toml") else load(None, overrides={"slurm_conf": path})
+    except ConfigError:
+        continue
+    cluster = machine.switch(snapshot.Cluster(), max(machine.VERSIONS))
+    cluster = apply(cluster, configure.command(config, now_s=1, keep_changes=True)).cluster
+    for name in cluster.partitions:
+        cluster = apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name=name, changes={"max_time_min": 77})).cluster
+    try:
+        found[path] = snapshot.dump(cluster).hex()
+    except OverflowError:  # The first release cannot write more than 64 nodes.
+        continue
+print(json.dumps(found))
+"""
+
+
+@pytest.fixture(scope="module")
+def releases(tmp_path_factory):
+    return {commit: unpack(tmp_path_factory.mktemp(commit), commit) for commit in (FIRST, SECOND)}
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    return write(tmp_path_factory.mktemp("site"), SITE)
+
+
+@pytest.fixture(scope="module")
+def states(releases, site):
+    """The states that each release writes for many configurations, after setting MaxTime=77 on all partitions."""
+    site.with_name("flurm.toml").write_text(TOML)
+    paths = [site, site.with_name("flurm.toml"), *sorted((TODAY / "tests/data/slurmconf").glob("*.conf"))]
+    return {commit: written_by(code, paths) for commit, code in releases.items()}
+
+
+def written_by(code, paths):
+    output = subprocess.check_output([*running(code), sys.executable, "-c", WRITE_SNAPSHOTS, *paths])
+    return {Path(path): snapshot.load(bytes.fromhex(data)) for path, data in json.loads(output).items()}
+
+
+def write(directory, text):
+    (directory / "slurm.conf").write_text(text)
+    return directory / "slurm.conf"
+
+
+def read(path):
+    return load(path) if path.suffix == ".toml" else load(None, overrides={"slurm_conf": str(path)})
+
+
+def restart(cluster, path):
+    config = read(path)
+    command = runtime_changes.preserve(configure.command(config, now_s=3, keep_changes=True), config, cluster)
+    return apply(cluster, c.decode(c.encode(for_machine_version(command, cluster.machine_version)))).cluster
+
+
+def changed_today(path):
+    cluster = restart(machine.switch(Cluster(), max(machine.VERSIONS)), path)
+    return apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name="debug", changes={"max_time_min": 77})).cluster
+
+
+@pytest.mark.parametrize("commit", [FIRST, SECOND])
+def test_partition_changes_survive_the_upgrade_and_later_restarts(states, commit):
+    assert len(states[commit]) > 20
+    for path, stored in states[commit].items():
+        cluster = restart(restart(machine.switch(restart(stored, path), 3), path), path)
+        limits = {name: each.max_time_min for name, each in cluster.partitions.items()}
+        assert limits == dict.fromkeys(stored.partitions, 77), path
+
+
+def test_a_leader_of_the_second_release_computes_the_same_generation(states):
+    for path, stored in states[SECOND].items():
+        assert configure.read_from(read(path)).fingerprint.split("/")[0] == stored.fingerprint.split("/")[0], path
+
+
+def test_keys_that_the_first_release_ignored_take_effect(states, site):
+    cluster = restart(states[FIRST][site], site)
+    assert cluster.partitions["debug"].max_cpus_per_socket == 2
+    assert cluster.nodes["n1"].job_cpus == 3
+    assert cluster.settings.requeue_exit == (7,)
+
+
+@pytest.mark.parametrize("commit", [FIRST, SECOND])
+def test_a_partition_edited_during_the_upgrade_follows_the_file(states, site, commit, tmp_path):
+    edited = write(tmp_path, SITE.replace("MaxTime=10", "MaxTime=20"))
+    assert restart(states[commit][site], edited).partitions["debug"].max_time_min == 20
+
+
+@pytest.mark.parametrize(("old", "new"), [("RequeueExit=7", "RequeueExit=8"), ("CPUs=4", "CPUs=8"), ("=n2", "=n1")])
+def test_an_edit_discards_changes_at_a_restart(tmp_path, old, new):
+    cluster = changed_today(write(tmp_path, SITE))
+    assert restart(cluster, write(tmp_path, SITE.replace(old, new))).partitions["debug"].max_time_min == 10
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "EnforcePartLimits=NO\nMaxArraySize=1001\nMinJobAge=300\nMailProg=/bin/mail\nMaxMemPerNode=0\nJobRequeue=1",
+        "SelectTypeParameters=CR_Core_Memory\nResumeTimeout=60\nMaxBatchRequeue=5\nDefMemPerNode=0\nMCSPlugin=mcs/none",
+        "NodeName=DEFAULT State=UNKNOWN Weight=1 Port=6818 TmpDisk=0 Boards=1 MemSpecLimit=0",
+        "PartitionName=DEFAULT State=UP OverSubscribe=NO AllowGroups=ALL MaxNodes=UNLIMITED MinNodes=0 DefCpuPerGPU=0",
+    ],
+)
+def test_stating_defaults_is_not_an_edit(tmp_path, line):
+    cluster = changed_today(write(tmp_path, SITE))
+    assert restart(cluster, write(tmp_path, f"{line}\n{SITE}")).partitions["debug"].max_time_min == 77
+
+
+def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path):
+    for package in PACKAGES:
+        shutil.copytree(TODAY / package, tmp_path / package)
+    for file, old, new in (
+        ("config/records.py", "    hidden: bool = False\n", "    hidden: bool = False\n    color: int = 1\n"),
+        ("core/records/nodes.py", "    hidden: bool = False\n", "    hidden: bool = False\n    color: int = 1\n"),
+        ("bridge/configure.py", "=config.kill_wait,", "=config.kill_wait + 1,"),
+    ):
+        source = tmp_path / "flurm" / file
+        assert old in source.read_text()
+        source.write_text(source.read_text().replace(old, new))
+    cluster = restart(restart(written_by(tmp_path, [site])[site], site), site)
+    assert (cluster.partitions["debug"].max_time_min, cluster.settings.kill_wait_s) == (77, 30)
+
+
+@pytest.mark.parametrize("commit", [FIRST, pytest.param(SECOND, marks=thorough_only)])
+@pytest.mark.parametrize("source", ["state", pytest.param("backup", marks=thorough_only)])
+def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(releases, commit, source):
+    cluster = Daemons(wrap=running(releases[commit]), embedded_node=False, select_type_parameters="CR_Core,CR_LLN")
+    cluster.config.write_text(cluster.config.read_text() + '[[flurm.nodes]]\nname = "n1"\naddress = "127.0.0.1"\n')
+
+    def run(words):
+        command = [*cluster.wrap, f"FLURM_CONF={cluster.config}", sys.executable, "-m", "flurm.cli.main"]
+        return subprocess.check_output([*command, *words.split()], text=True)
+
+    with cluster:
+        run("scontrol update partitionname=debug maxtime=77 state=drain")
+        cluster.run("scontrol", "create", "partitionname=extra", "nodes=n1", "maxtime=5").check_returncode()
+        run("scontrol update nodename=n1 weight=9")
+        if source == "backup":
+            run(f"backup create {cluster.place}/backup.tar.gz")
+        cluster.kill_controller()
+        cluster.wrap = running(TODAY)
+        if source == "backup":
+            shutil.rmtree(cluster.state_dir)
+            run(f"backup restore {cluster.place}/backup.tar.gz")
+        cluster.start()
+        assert sorted(run("sinfo -h -o %R/%a/%l/%w").split()) == ["debug/drain/1:17:00/9", "extra/up/5:00/9"]
+
+
+@pytest.mark.skipif(why_not() is not None, reason=str(why_not()))
+@thorough_only
+def test_changes_survive_while_leadership_alternates_between_releases(releases):
+    class Upgrading(Controllers):
+        def start(self, name, code=releases[SECOND]):
+            super().start(name, code)
+
+    def upgrade(name):
+        three.kill(name, signal.SIGTERM)
+        three.start(name, TODAY)
+        three.await_leader()
+
+    def lead(name):
+        three.await_that(f"{name} serves clients", lambda: three.serves(name))
+        if (leader := three.await_leader()) != name:
+            three.flurm(f"cluster transfer-leadership --config {three.config_of(leader)} {name}")
+        assert three.command("cd /tmp; sbatch --parsable -H -t 1 --wrap true")
+
+    with Upgrading() as three:
+        three.command("scontrol update partitionname=debug maxtime=77")
+        upgrade("c1")
+        for name in ("c1", "c2", "c1"):
+            lead(name)
+            assert three.command("sinfo -h -p debug -o %l") == "1:17:00"
+        three.command("scontrol reconfigure && scontrol update partitionname=debug maxtime=78")
+        for name in ("c2", "c1"):
+            lead(name)
+            assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
+        upgrade("c2")
+        upgrade("c3")
+        three.await_that("version 3 is active", lambda: three.status("c1").get("machine_version", 0) >= 3)
+        three.await_that(
+            "the leader has stored its fingerprint",
+            lambda: {each["configuration"] for each in three.status("c1").get("members", ())} == {"same"},
+        )
+        assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
