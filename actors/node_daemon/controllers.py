@@ -16,8 +16,10 @@ import time
 from collections.abc import Callable, Sequence
 
 import structlog
+from msgspec.structs import replace
 
 from actors.node_daemon.settings import NEWEST_SPOKEN, VERSIONS
+from flurm.accounting import measured
 from flurm.net import rpc
 from protocol import versions
 from protocol.auth import FrameSigner
@@ -25,7 +27,15 @@ from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
 from protocol.exchange import make_request
-from protocol.messages import BuildInfoResponse, LastUpdate
+from protocol.messages import (
+    BatchComplete,
+    BuildInfoResponse,
+    DbTresNoalloc,
+    LastUpdate,
+    NodeRegistrationResponse,
+    StepComplete,
+    StepStat,
+)
 from protocol.messages.replies import ReturnCode
 from protocol.schema import Record
 from protocol.versions import Version
@@ -42,6 +52,9 @@ log = structlog.get_logger(__name__)
 
 class Controllers:
     """Calls whichever controller answers; remembers which one did. Safe for many threads."""
+
+    tracked_tres: Sequence[DbTresNoalloc] = ()
+    """The cluster's TRES, from the reply to this daemon's first registration."""
 
     def __init__(
         self,
@@ -92,6 +105,7 @@ class Controllers:
         One that hangs may read it minutes later, when the job that it is about runs again. So the next gets the same
         frame: by its credential the cluster knows that it has heard this (`flurm.core.answers`).
         """
+        record = record and self.pad_usage(record)
         unanswered: dict[int, bytes] = {}
 
         def ask(address: Address) -> rpc.Answer:
@@ -113,7 +127,16 @@ class Controllers:
             self._meet(address)
             return self._negotiate(address, make)
 
-        return self._in_turn(ask)
+        answer = self._in_turn(ask)
+        if isinstance(answer.body, NodeRegistrationResponse):
+            self.tracked_tres = answer.body.tres_list or ()
+        return answer
+
+    def pad_usage(self, record: Record) -> Record:
+        """Extend a message's usage arrays, if it has any, to all TRES that the cluster tracks."""
+        if not isinstance(record, BatchComplete | StepComplete | StepStat):
+            return record
+        return replace(record, jobacct=measured.pad(record.jobacct, (each.id for each in self.tracked_tres)))
 
     def _in_turn(self, ask: Callable[[Address], rpc.Answer]) -> rpc.Answer:
         failures: list[rpc.Unreachable] = []

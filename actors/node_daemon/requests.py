@@ -176,10 +176,10 @@ def _step_stat(exchange: Exchange, system: NodeSystem) -> Response:
         return Response(MessageType.RESPONSE_JOB_STEP_PIDS, where)
     so_far, node_id = usage.so_far(settings.spool_dir, key, pids)
     used = usage.gathered(so_far, node_id)
-    used.tres_list = [shown.tres(FIRST.tres[name]) for name in STANDARD_TRES]
-    return Response(
-        MessageType.RESPONSE_JOB_STEP_STAT, StepStat(num_tasks=len(so_far.tasks), jobacct=used, step_pids=where)
-    )
+    controllers = system.env.controllers
+    used.tres_list = list(controllers.tracked_tres) or [shown.tres(FIRST.tres[name]) for name in STANDARD_TRES]
+    stat = StepStat(num_tasks=len(so_far.tasks), jobacct=used, step_pids=where)
+    return Response(MessageType.RESPONSE_JOB_STEP_STAT, controllers.pad_usage(stat))
 
 
 def _check_health(exchange: Exchange, system: NodeSystem) -> Response:

@@ -85,7 +85,7 @@ class Tree:
     def _is_taken(self, record: StepComplete, above: Address, version: int) -> bool:
         try:
             answer = rpc.call(
-                above, MessageType.REQUEST_STEP_COMPLETE, record,
+                above, MessageType.REQUEST_STEP_COMPLETE, self._controllers.pad_usage(record),
                 version=version, signer=self._signer, timeout_s=self._controllers.timeout_s,
             )  # fmt: skip
         except (rpc.Unreachable, ProtocolError):

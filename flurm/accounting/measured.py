@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
 from flurm.core.records.registry import ENERGY, STANDARD_TRES
 from flurm.core.records.used import MOST, NOTHING_USED, Gauge, Used
 from protocol.constants import INFINITE64, NO_VAL64
 from protocol.messages import DbStepStats, JobAccounting
 
-__all__ = ["from_wire", "stats_of", "to_wire"]
+__all__ = ["from_wire", "pad", "stats_of", "to_wire"]
 
 _PARTS = ("tot", "max", "max_nodeid", "max_taskid", "min", "min_nodeid", "min_taskid")
 _FIELDS = {way: [f"tres_usage_{way}_{part}" for part in _PARTS] for way in ("in", "out")}
@@ -55,3 +59,15 @@ def to_wire(used: Used) -> JobAccounting:
         if (each.tres, each.way) == (ENERGY, "in"):
             told.energy_consumed_energy = each.total
     return told
+
+
+def pad(usage: JobAccounting, tres_ids: Iterable[int]) -> JobAccounting:
+    """Add a "not measured" entry for each of these TRES that the usage arrays lack.
+
+    Slurm adds up the usage of several nodes by position, and assumes that each array covers all of the cluster's TRES.
+    """
+    missing = [each for each in tres_ids if each not in usage.tres_ids]
+    if not (usage.tres_ids and missing):
+        return usage
+    arrays = {name: getattr(usage, name) + [INFINITE64] * len(missing) for names in _FIELDS.values() for name in names}
+    return replace(usage, tres_ids=usage.tres_ids + missing, **arrays)

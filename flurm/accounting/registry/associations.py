@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from flurm.accounting.registry import limits
+from flurm.accounting.registry import limits, unknown_tres
 from flurm.accounting.registry.choosing import below, chosen
 from flurm.accounting.registry.draft import Draft, among, denied, lines, listed, name_of, unchanged, words
 from flurm.core.outcome import AdminLevel
@@ -78,6 +78,7 @@ def update(action: int, row: Association, record: wire.DbAssocMembers, draft: Dr
     if record.flags & AssocFlag.USER_COORD:
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM has no UsersAreCoords: add each coordinator")
     record = limits.absolute(record, row.limits, draft.version)
+    unknown_tres.refuse(record, draft.registry)
     qos = _with_qos(row.qos, qos_words(record.qos_list, draft)) if record.qos_list else row.qos
     comment = row.comment if record.comment is None else record.comment
     draft.change(action, row, limits=limits.changed(row.limits, record), qos=qos, comment=comment, **more)

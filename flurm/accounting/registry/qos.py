@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from graphlib import CycleError, TopologicalSorter
 
-from flurm.accounting.registry import associations, limits
+from flurm.accounting.registry import associations, limits, unknown_tres
 from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of
 from flurm.accounting.registry.shown import Shown
 from flurm.core.records.registry import Qos, changed_ids
@@ -46,6 +46,8 @@ def changed_flags(flags: int, given: int) -> int:
 
 
 def _update(action: int, row: Qos, record: wire.DbQos, draft: Draft) -> None:
+    record = limits.absolute(record, row.limits, draft.version)
+    unknown_tres.refuse(record, draft.registry)
     preempts = set(row.preempts)
     if record.preempt_list:
         given = associations.qos_words(record.preempt_list, draft)
@@ -58,7 +60,7 @@ def _update(action: int, row: Qos, record: wire.DbQos, draft: Draft) -> None:
         flags=changed_flags(row.flags, int(record.flags)),
         preempts=tuple(sorted(preempts)),
         preempt_mode=row.preempt_mode if record.preempt_mode == NO_VAL16 else record.preempt_mode,
-        limits=limits.changed(row.limits, limits.absolute(record, row.limits, draft.version)),
+        limits=limits.changed(row.limits, record),
     )
     try:
         TopologicalSorter({each.id: each.preempts for each in listed(draft.registry.qos)}).prepare()

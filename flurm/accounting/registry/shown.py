@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property
 
-from flurm.accounting.registry import limits
+from flurm.accounting.registry import limits, unknown_tres
 from flurm.core.records.memo import Memo
 from flurm.core.records.registry import (
     ROOT,
@@ -106,7 +106,7 @@ class Shown:
             qos_list=[each for each in qos if each != "0"],
             uid=_uid(user),
             user=row.user or None,
-            **limits.shown(holding, wire.DbAssocMembers),
+            **limits.shown(unknown_tres.omit(holding, self._registry), wire.DbAssocMembers),
         )
 
     def cluster(self, row: Site) -> wire.DbCluster:
@@ -168,7 +168,7 @@ class Shown:
             name=row.name,
             preempt_bitstr=Bits(size, sum(1 << each for each in row.preempts)) if row.preempts else None,
             preempt_mode=row.preempt_mode,
-            **limits.shown(row.limits, wire.DbQos),
+            **limits.shown(unknown_tres.omit(row.limits, self._registry), wire.DbQos),
         )
 
 

@@ -131,8 +131,9 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
         cpu_array_value=values,
         cpus=[share.held.cpus for share in shares],
         cpus_used=[0] * len(shares),
-        memory_allocated=[share.held.memory_mib for share in shares] if memory_counts else [],
-        memory_used=[0] * len(shares) if memory_counts else [],
+        # Clients index both arrays by node, even if memory is not a consumable resource.
+        memory_allocated=[share.held.memory_mib if memory_counts else 0 for share in shares],
+        memory_used=[0] * len(shares),
         sockets_per_node=[shape[0] for shape, _ in shapes],
         cores_per_socket=[shape[1] for shape, _ in shapes],
         sock_core_rep_count=[count for _, count in shapes],

@@ -1,0 +1,18 @@
+"""Slurm's clients index the arrays of a job's resources by its node count, without checking their lengths."""
+
+import pytest
+
+from flurm.bridge.shown.resources import job_resources
+from flurm.core.records.cluster import Settings
+from protocol.hostlist import count
+from tests.core.world import World
+
+
+@pytest.mark.parametrize("memory_is_consumed", [True, False])
+def test_job_resources_have_one_entry_per_node(memory_is_consumed):
+    world = World(nodes=3, settings=Settings(memory_is_consumed=memory_is_consumed))
+    job_id = world.start(min_nodes=3, num_tasks=4)
+    held = job_resources(world.cluster, world.job(job_id), 4)
+    per_node = (held.cpus, held.cpus_used, held.memory_allocated, held.memory_used, held.node_ranks)
+    totals = (held.nhosts, count(held.nodes), sum(held.cpu_array_reps), sum(held.sock_core_rep_count))
+    assert {*map(len, per_node), *totals} == {3}
