@@ -26,7 +26,7 @@ from actors.net.exchange import Exchange, Refusal, Reply
 from actors.net.forwarding import ForwardedConnection
 from actors.net.listener import Arrival
 from actors.net.reception import SERVE, Reception
-from actors.net.serving import CALL_TIMEOUT_S, NotInCharge, Service
+from actors.net.serving import CALL_TIMEOUT_S, RATE_LIMITED, NotInCharge, Service
 from actors.net.sockets import send_all
 from actors.tracer import TRACER, Span, Spans
 from flurm.otp import (
@@ -166,7 +166,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
 
     def _serve(self, arrival: Arrival, desk: Desk) -> Asking[None]:
         began_s = time.monotonic()
-        connection = arrival.connection
+        connection, exchange, is_queued = arrival.connection, arrival.exchange, False
         try:
             if is_of_a_sibling(arrival.data):
                 step_aside()
@@ -176,8 +176,13 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
                 step_aside()
                 admit(arrival, form, self.system)
                 return
-            exchange = desk.service.open(arrival.data, arrival.peer, arrival.forwarded)
-            if arrival.forwarded is None and desk.service.may_be_outdated(exchange) and has_hung_up(connection):
+            if exchange is None:
+                exchange = desk.service.open(arrival.data, arrival.peer, arrival.forwarded)
+                if is_queued := not desk.service.admit(arrival, exchange):
+                    desk.listener.set_queued(desk.service.shares.queued.total)
+                    return
+            has_waited = arrival.exchange is not None or desk.service.may_be_outdated(exchange)
+            if arrival.forwarded is None and has_waited and has_hung_up(connection):
                 raise Refusal("given_up", f"{exchange.name} has waited here until its sender gave up")
             reply = yield from self._answer(exchange, desk)
             self.ensure_alive()
@@ -188,19 +193,30 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             desk.service.count_refusal("undecodable")
             log.warning("request undecodable", peer=arrival.peer[0], reason=str(error))
         except Refusal as refusal:
-            desk.service.count_refusal(refusal.kind)
-            log.warning("request refused", peer=arrival.peer[0], kind=refusal.kind, reason=refusal.detail)
-            if refusal.reply is not None:
-                self._send_quietly(connection, refusal.reply)
+            self._refuse(arrival, refusal, desk)
         except NotInCharge as not_here:
             if isinstance(connection, ForwardedConnection):
                 connection.refuse(not_here.begun)
         except OSError as error:
             log.debug("client gone", peer=arrival.peer[0], reason=str(error))
         finally:
-            desk.served += 1
-            desk.listener.served(arrival)
-            connection.close()
+            if not is_queued:
+                self._finish(arrival, exchange, desk)
+
+    def _refuse(self, arrival: Arrival, refusal: Refusal, desk: Desk) -> None:
+        desk.service.count_refusal(refusal.kind)
+        if refusal.kind != RATE_LIMITED:  # The rate limiter logs as often as rl_log_freq allows.
+            log.warning("request refused", peer=arrival.peer[0], kind=refusal.kind, reason=refusal.detail)
+        if refusal.reply is not None:
+            self._send_quietly(arrival.connection, refusal.reply)
+
+    def _finish(self, arrival: Arrival, exchange: Exchange | None, desk: Desk) -> None:
+        if exchange is not None and exchange.holds_share and (granted := desk.service.shares.leave(exchange)):
+            desk.listener.give(granted)
+            desk.listener.set_queued(desk.service.shares.queued.total)
+        desk.served += 1
+        desk.listener.served(arrival)
+        arrival.connection.close()
 
     def _opens(self, arrival: Arrival) -> Form | None:
         """The persistent connection that a frame asks for, where that is accounting's to answer."""

@@ -6,11 +6,11 @@ waits for its own call, which has a keeper of its own and a time limit. So many 
 
 from __future__ import annotations
 
-import threading
 from queue import Empty, SimpleQueue
 
 import structlog
 
+from actors.net.user_pool import UserPool
 from actors.programs import buffers
 from actors.programs.runner import Ended, Keeper, KeeperGone
 from flurm.bridge.buffers.calls import MOST_TOLD, Answered, Asked, of_job
@@ -50,14 +50,14 @@ class BufferScript:
     """Shared by all handlers."""
 
     def __init__(self) -> None:
-        self._submissions = threading.BoundedSemaphore(MOST_SUBMISSIONS)
-        self._statuses = threading.BoundedSemaphore(MOST_STATUSES)
+        self._submissions = UserPool(MOST_SUBMISSIONS)
+        self._statuses = UserPool(MOST_STATUSES)
 
     def ask(self, record: object, call: object, context: Context) -> Answer | Rejected | None:
         """What its sender is told in place of what the request has come to; None where that stands."""
         is_status = isinstance(record, BurstBufferStatusRequest)
         places = self._statuses if is_status else self._submissions
-        if not places.acquire(blocking=False):
+        if not places.acquire(context.uid):
             return Rejected(Refusal.MAX_JOBS)
         try:
             if isinstance(record, BurstBufferStatusRequest):
@@ -66,7 +66,7 @@ class BufferScript:
             brought = getattr(call.command, "blobs", {})
             return next(filter(None, (_refusal(each, brought, context) for each in _submissions(call))), None)
         finally:
-            places.release()
+            places.release(context.uid)
 
 
 def _status(request: BurstBufferStatusRequest, context: Context) -> Answer:

@@ -5,6 +5,8 @@ client that the controller is busy. So some are kept free: no more than `most` r
 moment for a place, which is all it takes while the controller is merely busy. Where requests inside stand still, it is
 turned away at once: `Overloaded`, which the client is told in Slurm's terms and tries again. What is turned away has
 not been carried out.
+
+The places are a `UserPool`, so a reserve beyond `most` stays open to other users when one user has taken them all.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from actors.net.user_pool import UserPool
 from flurm.otp import Overloaded
 from flurm.threads import step_aside
 
@@ -30,8 +33,7 @@ class Door:
         self._clock = clock
         self._since_s: dict[object, float] = {}  # when each request inside came in; the oldest is first
         self._guard = threading.Lock()
-        self._changed = threading.Condition(self._guard)
-        self._queueing = 0
+        self._places = UserPool(most)
 
     def __len__(self) -> int:
         return len(self._since_s)
@@ -39,22 +41,25 @@ class Door:
     @property
     def is_shut(self) -> bool:
         """Whether all places are taken and none will be free soon."""
-        if self._has_place():
+        if len(self) < self.most:
             return False
         with self._guard:
-            return not self._has_place() and self._stands_still()
+            return len(self) >= self.most and self._clock() - next(iter(self._since_s.values())) > STANDS_STILL_S
 
-    def check(self, to: str) -> None:
+    def check(self, to: str, uid: int = 0) -> None:
         """Turn a request away before anything is done for it, where it would be later. Raises Overloaded."""
-        if self.is_shut:
+        if self.is_shut and not self._places.admits(uid):
             raise self._refusal(to)
 
-    def admitted(self, to: str) -> _Ticket:
+    def admitted(self, to: str, uid: int = 0) -> _Ticket:
         """For `with`: wait inside for the process `to`. Raises Overloaded."""
-        ticket = _Ticket(self)
-        with self._guard:
-            if not self._has_place() and (self._stands_still() or not self._await_place()):
+        if not self._places.acquire(uid):
+            self.check(to, uid)
+            step_aside()
+            if not self._places.acquire(uid, timeout_s=PATIENCE_S):
                 raise self._refusal(to)
+        ticket = _Ticket(self, uid)
+        with self._guard:
             self._since_s[ticket] = self._clock()
         return ticket
 
@@ -62,32 +67,17 @@ class Door:
         """Give a place back."""
         with self._guard:
             del self._since_s[ticket]
-            if self._queueing:
-                self._changed.notify()
+        self._places.release(ticket.uid)
 
     def _refusal(self, to: str) -> Overloaded:
         return Overloaded(f"the door to {to}", len(self))
 
-    def _has_place(self) -> bool:
-        return len(self._since_s) < self.most
-
-    def _stands_still(self) -> bool:
-        return self._clock() - next(iter(self._since_s.values())) > STANDS_STILL_S
-
-    def _await_place(self) -> bool:
-        step_aside()
-        self._queueing += 1
-        try:
-            return self._changed.wait_for(self._has_place, PATIENCE_S)
-        finally:
-            self._queueing -= 1
-
 
 class _Ticket:
-    __slots__ = ("door",)
+    __slots__ = ("door", "uid")
 
-    def __init__(self, door: Door) -> None:
-        self.door = door
+    def __init__(self, door: Door, uid: int) -> None:
+        self.door, self.uid = door, uid
 
     def __enter__(self) -> None:
         pass

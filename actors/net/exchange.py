@@ -59,6 +59,8 @@ class Exchange(msgspec.Struct):
     """What job submit plugins said of it; they are asked once."""
     job_id: int = 0
     """The job that it has made or was to change, for its span."""
+    holds_share: bool = False
+    """Whether it counts against its user's share of the handlers (request_shares.py)."""
 
     @property
     def name(self) -> str:

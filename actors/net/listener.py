@@ -19,7 +19,7 @@ import socket
 import threading
 import time
 from collections import deque
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import structlog
@@ -31,6 +31,9 @@ from actors.net.sockets import accepted, bound, received
 from flurm.portable.sockets import ignore_callers
 from flurm.portable.waiting import FOR_ONE, Bell, Poller, poller
 from protocol.errors import DecodeError
+
+if TYPE_CHECKING:
+    from actors.net.exchange import Exchange
 
 BACKLOG = 4096
 FIRST_READ = 65_536
@@ -52,6 +55,8 @@ class Arrival(NamedTuple):
     account: Account
     forwarded: Forwarded | None = None
     """Where another controller has passed the request on."""
+    exchange: Exchange | None = None
+    """The authenticated request, if it comes back from its user's queue (request_shares.py)."""
 
 
 class Counters(msgspec.Struct):
@@ -256,6 +261,10 @@ class Listener:
             return None
         self.counters.frames += 1
         return Arrival(connection, peer, frame, partial)
+
+    def set_queued(self, count: int) -> None:
+        """Record how many connections wait in users' queues. They count against `max_connections`."""
+        self._park.set_queued(count)
 
     def served(self, arrival: Arrival) -> None:
         """The request has been dealt with: its bytes are held no longer."""

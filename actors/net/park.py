@@ -67,6 +67,7 @@ class Park:
         self.partials: dict[int, Partial] = {}
         self._listener = listener
         self._most = most
+        self._queued = 0
         self._idle_s = idle_s
         self._epoll = poller()
         self._closed = False
@@ -83,7 +84,15 @@ class Park:
             again = fd in self.partials
             self.partials[fd] = partial
             self._watch(fd, partial, again)
-        if len(self.partials) > self._most:
+        self._enforce_limit()
+
+    def set_queued(self, count: int) -> None:
+        """Count so many connections that wait elsewhere against the limit, because they hold descriptors too."""
+        self._queued = count
+        self._enforce_limit()
+
+    def _enforce_limit(self) -> None:
+        if len(self.partials) + self._queued > self._most:
             self.drop_oldest()
 
     def _watch(self, file: int, partial: Partial, again: bool) -> None:

@@ -28,6 +28,9 @@ from actors.net.exchange import Exchange, Framer, Refusal, Reply
 from actors.net.forwarding import Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.handler_pool import HandlerPool
 from actors.net.job_submit import Chain
+from actors.net.listener import Arrival
+from actors.net.rate_limit import RateLimiter, backoff_code
+from actors.net.request_shares import RequestShares
 from actors.net.step_managers import ask_manager
 from actors.surroundings import Surroundings
 from flurm.accounting.chronicle.deeds import ACTIONS
@@ -48,6 +51,7 @@ from flurm.config.addresses import known_to_all
 from flurm.core.answers import remembered
 from flurm.core.commands import Ordered
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
+from flurm.core.outcome import is_super_user
 from flurm.otp import Overloaded, SystemPort
 from flurm.raft.effects import Reject, RejectReason
 from flurm.storage.errors import StorageError, StorageFull
@@ -69,6 +73,7 @@ KEPT_FREE = 8
 """So many handlers never wait for managers: they answer reads, and tell the others that the controller is busy."""
 BRIEF_BYTES = 65_536
 """A longer request takes a while to check and to decode."""
+RATE_LIMITED = "rate_limited"
 _NO_OBJECTION = Verdict()
 _SETTLED = (Rejected, Done)
 
@@ -98,7 +103,9 @@ class Service:
         self.env = env
         self.published = env.published
         self._clock = env.clock
-        self.pool = HandlerPool(handlers, handlers_max)
+        self.shares = RequestShares(handlers_max, env.config.max_connections, env.config.max_request_memory)
+        self.pool = HandlerPool(handlers, self.shares.max_handlers)
+        self._rate_limiter = RateLimiter()
         self.refused: dict[str, int] = {}
         self.answering = Failing()
         """Whether handlers live to pass on what managers have answered."""
@@ -144,6 +151,31 @@ class Service:
         except CredentialError as error:
             reply = self._framer.return_code(frame, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
             raise Refusal(type(error).__name__, str(error), reply) from error
+
+    def admit(self, arrival: Arrival, exchange: Exchange) -> bool:
+        """Apply the sender's rate limit and shares. Return False if the request was queued. Raises Refusal."""
+        frame, uid = exchange.frame, exchange.identity.uid
+        if self._is_exempt(uid):
+            return True
+        # A forwarded request was charged by the controller or the HTTP server that received it.
+        code = backoff_code(frame.msg_type, frame.version) if arrival.forwarded is None else None
+        if code is not None and not self.take_token(uid, exchange.name, exchange.peer[0]):
+            raise Refusal(RATE_LIMITED, exchange.name, self._framer.return_code(frame, code))
+        try:
+            return self.shares.enter(arrival, exchange)
+        except Overloaded as error:
+            raise Refusal("overloaded", str(error), self.failure(exchange, error)) from error
+
+    def take_token(self, uid: int, request: str, peer: str) -> bool:
+        """Charge a request to its user's rate limit, and return whether it may proceed."""
+        config = self.env.config
+        if not config.rl_enable or self._is_exempt(uid):
+            return True
+        return self._rate_limiter.take(uid, config, self._clock.monotonic(), request, peer)
+
+    def _is_exempt(self, uid: int) -> bool:
+        cluster = self.published.known_cluster
+        return uid == 0 if cluster is None else is_super_user(cluster, uid)
 
     def answer(self, exchange: Exchange, system: SystemPort) -> Asking[Reply | None]:
         """The reply to an authentic request; None to close without one.
@@ -275,7 +307,7 @@ class Service:
             self.count_refusal("not_served")
             log.warning("request not served", message=exchange.name, uid=exchange.identity.uid)
         if request.stores:
-            self.door.check("jobs")
+            self.door.check("jobs", context.uid)
         call = request.function(exchange.record, context)
         if context.cluster.settings.buffers is not None and has_a_say(exchange.record, call):
             step_aside()
@@ -298,7 +330,7 @@ class Service:
             backlog.check(system, call.manager)
             system.cast(call.manager, m.Request(command))
             return self._framer.return_code(frame, 0) if frame.version >= Version.V24_05 else None
-        with self.pool.waiting(system), self.door.admitted(call.manager):
+        with self.pool.waiting(system), self.door.admitted(call.manager, context.uid):
             reply = yield from ask(call.manager, m.Request(command), system, self._clock)
         if isinstance(reply, m.Unavailable):
             if self._forwarder is not None and reply.reason in routing.LEADERSHIP:

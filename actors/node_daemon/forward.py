@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 
 import structlog
 
+from actors.net.user_pool import UserPool
 from actors.node_daemon.settings import Settings
 from flurm.config.addresses import is_loopback
 from flurm.net import rpc
@@ -53,13 +55,14 @@ class FanOut:
         caller: tuple[str, int],
         settings: Settings,
         addresses: Addresses,
-        connections: threading.Semaphore,
+        connections: UserPool,
+        uid: int,
     ) -> None:
         assert frame.forward is not None
         self._frame = frame
         self._origin = origin_of(frame, Address(*caller))
         self._addresses = addresses
-        self._connections = connections
+        self._connections, self._uid = connections, uid
         self._changed = threading.Condition()
         self._at_failure: Callable[[], None] | None = None
         itself = settings.node_name
@@ -111,13 +114,22 @@ class FanOut:
         for send in sends:
             helper("asks a further node", partial(self._ask, send)).start()
 
+    @contextmanager
+    def _connection_slot(self) -> Iterator[None]:
+        if not self._connections.acquire(self._uid, timeout_s=self._left_s()):
+            raise rpc.Unreachable("too many forwarded requests are in progress")
+        try:
+            yield
+        finally:
+            self._connections.release(self._uid)
+
     def _ask(self, send: forward.Send) -> None:
         """Send a request, wait for its reply, tell the machine."""
         node = send.node
         answer = None
         try:
             request = encode_frame(forward.onward(self._frame, send, self._origin_for(node)))
-            with self._connections:
+            with self._connection_slot():
                 answer = rpc.send(
                     self._addresses[node],
                     request,

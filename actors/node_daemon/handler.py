@@ -135,7 +135,7 @@ class Handler(GenServer[NodeEnvironment]):
         settings = self.system.env.settings
         connections = client.lingering.connections_for(client.identity.uid)
         addresses = addresses_of(frame, settings, state.authority)
-        return FanOut(frame, client.peer, settings, addresses, connections)
+        return FanOut(frame, client.peer, settings, addresses, connections, client.identity.uid)
 
     def _introduce(self, client: Client, frame: Frame) -> None:
         """A controller that does not know us yet asks in the oldest version it has: register, then it knows."""

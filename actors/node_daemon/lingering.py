@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 
+from actors.net.user_pool import UserPool
 from flurm.threads import helper
 
 __all__ = ["LAUNCHES", "LAUNCHES_OF_ONE_USER", "OF_CONTROLLERS", "OF_ONE_USER", "OF_USERS", "Lingering", "has_room"]
@@ -48,8 +49,8 @@ class Lingering:
         self._most = of_users, of_one_user
         self._under_way: Counter[int] = Counter()
         self._changed = threading.Condition()
-        self._for_controllers = threading.Semaphore(CONNECTIONS_FOR_CONTROLLERS)
-        self._for_users = threading.Semaphore(CONNECTIONS_FOR_USERS)
+        self._for_controllers = UserPool(CONNECTIONS_FOR_CONTROLLERS)
+        self._for_users = UserPool(CONNECTIONS_FOR_USERS)
 
     def begin(self, uid: int, work: Callable[[], None]) -> bool:
         """Have an exchange of a user go on in a thread; False, and nothing is done, where there are too many."""
@@ -64,7 +65,7 @@ class Lingering:
             return False
         return True
 
-    def connections_for(self, uid: int) -> threading.Semaphore:
+    def connections_for(self, uid: int) -> UserPool:
         """What whoever opens a connection in the name of a user has to hold meanwhile."""
         return self._for_controllers if uid in self.trusted_uids else self._for_users
 

@@ -27,8 +27,9 @@ from actors.programs import buffers
 from flurm.bridge.buffers import calls
 from flurm.bridge.jobs.programs import order_of
 from flurm.config.records import Config
+from flurm.core import pools
 from flurm.core.around import mail
-from flurm.core.around.programs import MAIL, TRIGGER
+from flurm.core.around.programs import MAIL, TRIGGER, owner_of
 from flurm.core.commands import BufferCallDone, ProgramDone
 from flurm.core.records.buffers import Function
 from flurm.core.records.cluster import Cluster
@@ -136,7 +137,8 @@ class Programs:
         self._waiting: defaultdict[Line, deque[int]] = defaultdict(deque)
         self._running: dict[int, tuple[ProgramRun, int]] = {}
         self._told: dict[int, tuple[Done, float]] = {}
-        self._at_once: Counter[str | Line] = Counter()
+        self._at_once: defaultdict[str, Counter[int]] = defaultdict(Counter)
+        """The number of running programs by kind and by the uid of their queue."""
 
     def follow(self, cluster: Cluster) -> None:
         """Begin what is new in the table, kill what is gone from it."""
@@ -160,15 +162,19 @@ class Programs:
             return
         for line, waiting in list(self._waiting.items()):
             kind, user = line
-            while (
-                waiting and self._at_once[kind] < AT_ONCE and (user is None or self._at_once[line] < AT_ONCE_FOR_A_USER)
-            ):
+            while waiting and self._has_room(kind, user):
                 run = cluster.programs.get(waiting.popleft())
                 if run is not None:
-                    self._at_once.update((kind, line))
+                    self._at_once[kind][user or 0] += 1
                     self._begin(run, 0, cluster)
             if not waiting:
                 del self._waiting[line]
+
+    def _has_room(self, kind: str, user: int | None) -> bool:
+        running = self._at_once[kind]
+        if kind in _OF_BUFFERS:
+            return running.total() < AT_ONCE and (user is None or running[user] < AT_ONCE_FOR_A_USER)
+        return pools.admits(AT_ONCE, running, user or 0)
 
     def _begin(self, run: ProgramRun, place: int, cluster: Cluster) -> None:
         self._running[run.id] = (run, place)
@@ -220,7 +226,7 @@ class Programs:
 
     def _is_over(self, number: int) -> None:
         run, _ = self._running.pop(number)
-        self._at_once -= Counter((run.kind, _line(run)))
+        self._at_once[run.kind] -= Counter([_line(run)[1] or 0])
 
     def untaken(self, now_s: float) -> list[Done]:
         """Ends that were told and are not written down: to be told again."""
@@ -260,6 +266,8 @@ class Programs:
 
 
 def _line(run: ProgramRun) -> Line:
+    if run.kind in (MAIL, TRIGGER):
+        return run.kind, owner_of(run)
     return run.kind, run.job.spec.user_id if run.job is not None and run.kind in _OF_BUFFERS else None
 
 

@@ -37,6 +37,7 @@ __all__ = ["VERSION", "Controller", "configured", "own_signer"]
 
 VERSION = Version.V22_05
 """The version that these commands speak and whose layouts they print."""
+BACKOFF_S, MAX_BACKOFFS = 1.0, 120
 
 
 class Controller:
@@ -97,8 +98,22 @@ class Controller:
     ) -> Record:
         """Send a request and return the body of its answer. Raises Refused for an error number and for silence.
 
-        One that `version` does not have is sent as the first release has it that knows it.
+        One that `version` does not have is sent as the first release has it that knows it. A request that is
+        told to back off is sent again, except for submissions, whose callers decide how long to retry.
         """
+        retries = 0 if msg_type in _SUBMISSIONS else MAX_BACKOFFS
+        while True:
+            try:
+                return self._ask_once(msg_type, record, address, version)
+            except Refused as error:
+                if error.number != Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF or error.may_be_done or not retries:
+                    raise
+            retries -= 1
+            time.sleep(BACKOFF_S)
+
+    def _ask_once(
+        self, msg_type: MessageType, record: Record | None, address: tuple[str, int] | None, version: int
+    ) -> Record:
         version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
         request = unanswered = b""
         is_late = False

@@ -180,6 +180,12 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     reboot_from_controller: bool = False
     requeue_delay: int | None = None
     requeue_setup_env_fail: bool = False
+    rl_bucket_size: int = 30
+    rl_enable: bool = False
+    rl_log_freq: int = 0
+    rl_refill_period: int = 1
+    rl_refill_rate: int = 2
+    rl_table_size: int = 8192
     shutdown_on_reboot: bool = False
     use_client_ids: bool = False
     user_resv_delete: bool = False

@@ -29,7 +29,7 @@ from starlette.requests import HTTPConnection
 from actors.environment import ControllerSystem
 from actors.net import forwarding
 from actors.net.http_servers import PEER
-from actors.net.serving import CALL_TIMEOUT_S
+from actors.net.serving import CALL_TIMEOUT_S, RATE_LIMITED
 from flurm.bridge.users import user_name
 from flurm.net.persistent import TurnedDown
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
@@ -48,6 +48,7 @@ __all__ = ["NAME_HEADER", "TOKEN_HEADER", "Asker", "TurnedDown"]
 AT_ONCE = 4
 """So many of one user's requests are worked on at a time; his others wait, and hold no thread meanwhile."""
 MOST_WAITING = 64
+BACKOFF_S = 1.0
 THIS_HOST = ("127.0.0.1", 0)
 _LENGTH, _HEAD = 4, 64
 _PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
@@ -111,6 +112,16 @@ class Asker:
         if his.statistics().tasks_waiting >= MOST_WAITING:
             raise TurnedDown(errno.EAGAIN, f"{MOST_WAITING} of your requests wait already: ask again in a moment")
         return his
+
+    async def throttle(self, request: str) -> None:
+        """Wait for a token of the user's rate limit without holding a thread. Raises TurnedDown at MessageTimeout."""
+        env = self.system.env
+        with anyio.move_on_after(env.config.message_timeout):
+            while not env.service.take_token(self.uid, request, self.peer[0]):
+                env.service.count_refusal(RATE_LIMITED)
+                await anyio.sleep(BACKOFF_S)
+            return
+        raise TurnedDown(Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, "RPC rate limit exceeded: try again later")
 
     async def in_turn(self, work: Callable[[], _T]) -> _T:
         """What `work` gives, done by a worker thread in one of his turns. Raises TurnedDown."""

@@ -72,7 +72,7 @@ _NOT_THERE = (Errno.ESLURM_INVALID_NODE_NAME, Errno.ESLURM_INVALID_PARTITION_NAM
 def routes(system: ControllerSystem) -> list[Route]:
     """For TCP and the users' socket."""
     methods = ["GET", "POST", "DELETE"]
-    areas = {area: Rest(system) for area in ("slurm", "slurmdb", "util")}
+    areas = {area: Rest(system, is_rate_limited=area == "slurm") for area in ("slurm", "slurmdb", "util")}
     roots = "/", "//"  # an address that ends with a slash, joined to a path that begins with one
     return [
         *(Route(f"{root}{area}/{{rest:path}}", areas[area], methods=methods) for root in roots for area in areas),
@@ -112,8 +112,9 @@ def _refusal(refusal: TurnedDown) -> Response:
 class Rest:
     """The application of one area."""
 
-    def __init__(self, system: ControllerSystem) -> None:
+    def __init__(self, system: ControllerSystem, *, is_rate_limited: bool = False) -> None:
         self._system = system
+        self._is_rate_limited = is_rate_limited
         self._threads = anyio.CapacityLimiter(THREADS)
         self._for_names = anyio.CapacityLimiter(WAITING_THREADS)
         self._for_changes = anyio.CapacityLimiter(WAITING_THREADS)
@@ -123,6 +124,8 @@ class Rest:
         try:
             asker = await anyio.to_thread.run_sync(self._asker, request, limiter=self._for_names)
             async with asker.turn():
+                if self._is_rate_limited:
+                    await asker.throttle(f"REST {request.method}")
                 exchange = _Exchange(asker, request, await _body_of(request))
                 try:
                     await self._answer(exchange, receive, send)

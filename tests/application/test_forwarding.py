@@ -19,7 +19,7 @@ from flurm.application import Application
 from flurm.cli.doctor import cluster as doctor
 from flurm.cli.doctor.place import Place
 from flurm.client.connection import Controller
-from flurm.config import load
+from flurm.config import Config, load
 from flurm.console.names import namespace
 from flurm.console.refused import Refused as ConsoleRefused
 from flurm.net import rpc
@@ -132,7 +132,9 @@ def test_a_slow_leader_is_waited_for_and_a_silent_or_deposed_one_is_not():
 def test_nobody_is_told_to_submit_again_while_his_first_attempt_may_be_carried_out(sent):
     known, signer = Published(), Signer(MungeKey(KEY), ALICE, ALICE)
     known.in_charge, known.leader, known.members = False, "c2", Configuration(voters=("c1", "c2", "c3"))
-    busy = Service(surroundings({"decoder": SimpleNamespace(decode=lambda *_: None)}, authority=Authority(signer)))
+    busy = Service(
+        surroundings({"decoder": SimpleNamespace(decode=lambda *_: None)}, authority=Authority(signer), config=Config())
+    )
 
     def call(whom, kind, payload, *_):
         if whom == "c2":

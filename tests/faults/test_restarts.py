@@ -11,6 +11,7 @@ import threading
 import pytest
 
 from actors.net.serving import Service
+from flurm.config import Config
 from flurm.net import rpc
 from flurm.otp import GenServer, Ok, System
 from protocol.auth import Authority, MungeKey, Signer
@@ -97,7 +98,7 @@ class Handler(GenServer):
 
 def test_a_spare_handler_counts_until_it_is_gone_however_it_went():
     signer = Signer(MungeKey(os.urandom(64)), 0, 0)
-    service = Service(surroundings(authority=Authority(signer)), handlers=1, handlers_max=3)
+    service = Service(surroundings(authority=Authority(signer), config=Config()), handlers=1, handlers_max=3)
     system = System()
     try:
         pids = [system.spawn(Handler) for _ in range(2)]

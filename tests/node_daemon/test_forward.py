@@ -1,12 +1,13 @@
 """Requests that are handed on to further nodes."""
 
 import contextlib
-import threading
 import time
 
 import pytest
 
+from actors.net.user_pool import UserPool
 from actors.node_daemon.forward import FanOut
+from actors.node_daemon.lingering import CONNECTIONS_FOR_USERS, Lingering
 from actors.node_daemon.settings import Settings
 from flurm.net import rpc
 from protocol.auth import Signer
@@ -82,4 +83,10 @@ def test_a_list_that_is_none_or_too_long_is_refused_before_anybody_is_asked(node
     settings = Settings(node_name="m", hostname="m", spool_dir="", controllers=())
     frame = Frame(MessageType.REQUEST_PING, forward=Forward(nodes, count=1))
     with pytest.raises(DecodeError, match=r"forward\.nodes"):
-        FanOut(frame, ("127.0.0.1", 1), settings, {}, threading.Semaphore())
+        FanOut(frame, ("127.0.0.1", 1), settings, {}, UserPool(1), 0)
+
+
+def test_one_user_cannot_take_all_connections_for_forwarding():
+    connections_for = Lingering({0}).connections_for
+    granted = [sum(connections_for(uid).acquire(uid, timeout_s=0) for _ in range(100)) for uid in (1, 2)]
+    assert granted == [CONNECTIONS_FOR_USERS, 4]

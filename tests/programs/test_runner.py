@@ -125,3 +125,9 @@ def test_a_sites_program_that_does_not_start_is_known_from_one_that_fails_and_fr
     assert mine.is_unrunnable(Ended(1, error=error))
     assert not mine.is_unrunnable(Ended(1, 256))
     assert not mine.is_unrunnable(Ended(2, error=error))
+
+
+def test_one_users_trigger_programs_do_not_delay_those_of_another():
+    mine, cluster = programs(), with_runs(AT_ONCE + 1, TRIGGER)
+    mine.follow(decide(cluster, TRIGGER, ("/bin/tell",), 1000, user_id=1))
+    assert begun() == [*range(1, AT_ONCE + 1), AT_ONCE + 2]

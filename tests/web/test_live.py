@@ -72,6 +72,18 @@ def test_one_too_many_is_sent_the_page_once(own_stage, monkeypatch):
             assert [kind for kind, _ in second] == ["user", "parts"]
 
 
+def test_user_gets_a_stream_when_anonymous_visitors_have_taken_all(own_stage, monkeypatch):
+    monkeypatch.setattr(live, "MOST_STREAMS", 4)
+    own_stage.show(site := site_of())
+    with contextlib.ExitStack() as stack:
+        for token in (*[None] * 4, token_of(own_stage.env, "nobody")):
+            events = stack.enter_context(Visitor(own_stage.port, token).events("/?q=late"))
+            part_with(events, "main", "No job")
+        site.submit(name="latecomer")
+        own_stage.show(site)
+        assert part_with(events, "main", "latecomer")
+
+
 def test_a_browser_that_does_not_read_is_dropped_and_holds_nobody_up(own_stage, monkeypatch):
     monkeypatch.setattr(live, "PATIENCE_S", 0.2)
     drawn = live.drawing.parts

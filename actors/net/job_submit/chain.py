@@ -111,7 +111,7 @@ class Chain:
         if worker is None:
             return Verdict(ERROR, _TOO_LONG, failure="scripts do not end")
         case = Case(JobView(record, context, part), context, job)
-        with self._line.admitted(_NAME):
+        with self._line.admitted(_NAME, context.uid):
             turn = worker.begin(case)
             if not turn.done.wait(self._in_line_s) and turn.take():
                 raise Overloaded(_NAME, len(self._line))

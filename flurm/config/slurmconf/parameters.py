@@ -52,6 +52,8 @@ SECONDS = Kind("seconds", v.integer(0, 999_999_999))
 COUNT = Kind("number", v.integer(0, 0xFFFFFFFF))
 LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
+_POSITIVE = Kind("number from 1", v.integer(1, 0xFFFFFFFF))
+_LOG_INTERVAL = Kind("seconds, or -1", v.integer(-1, 999_999_999))
 _PERCENT = Kind("percent", _percent)
 _SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, MAX_SCRIPT_BYTES))
 _LINE_SIZE = Kind("bytes, up to 1 MiB", v.integer(1, 1 << 20))
@@ -152,6 +154,10 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "enable_stepmgr", FLAG, "enable_stepmgr"),
     Parameter("SlurmctldParameters", "preempt_send_user_signal", FLAG, "preempt_send_user_signal"),
     Parameter("SlurmctldParameters", "reboot_from_controller", FLAG, "reboot_from_controller"),
+    Parameter("SlurmctldParameters", "rl_enable", FLAG, "rl_enable"),
+    *(Parameter("SlurmctldParameters", name, _POSITIVE, name, "the default is used")
+      for name in ("rl_bucket_size", "rl_refill_period", "rl_refill_rate", "rl_table_size")),
+    Parameter("SlurmctldParameters", "rl_log_freq", _LOG_INTERVAL, "rl_log_freq", "the default is used"),
     Parameter("SlurmdParameters", "config_overrides", FLAG, "config_overrides"),
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),
     Parameter("TaskPluginParam", "OOMKillStep", FLAG, "oom_kill_step"),

@@ -32,15 +32,16 @@ class SimListener:
     def arrive(self, data: bytes, exchange: Exchange) -> None:
         """A client's or a node's frame."""
         self._open[exchange] = None
-        self._give(Arrival(Connection(self, exchange), CLIENT, data[4:], Account()))
+        self.give(Arrival(Connection(self, exchange), CLIENT, data[4:], Account()))
 
     def pass_on(self, request: Forwarded, exchange: Exchange) -> None:
         """A frame that came to another controller."""
         self._open[exchange] = None
         connection = ForwardedConnection(request, lambda answer: self.answer(exchange, answer), self._published)
-        self._give(Arrival(connection, request.peer, request.data, Account(), request))
+        self.give(Arrival(connection, request.peer, request.data, Account(), request))
 
-    def _give(self, arrival: Arrival) -> None:
+    def give(self, arrival: Arrival) -> None:
+        """Queue a request for the next free handler."""
         self._arrivals.append(arrival)
         self._idle.wake_one()
 
@@ -57,6 +58,9 @@ class SimListener:
         self._idle.discard(handler)
         if self._arrivals:
             self._idle.wake_one()
+
+    def set_queued(self, count: int) -> None:
+        """Do nothing, because simulated connections hold no descriptors."""
 
     def served(self, arrival: Arrival) -> None:
         """Nothing is held for it here."""

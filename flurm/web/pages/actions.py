@@ -41,6 +41,7 @@ async def carry_out(visit: Visit, form: Form) -> Response:
     if action not in ACTIONS or not jobs:
         raise Trouble(400, "Nothing was done", f"Choose some jobs, and one of: {', '.join(ACTIONS)}.")
     jobs = _without_parts(visit.context.cluster, jobs)
+    await asker.throttle("web UI action")
     refused = await asker.in_turn(lambda: [list(_refusals(asker, action, job)) for job in jobs])
     if lines := [line for of_one in refused for line in of_one]:
         others = ["All others were done."] if not all(refused) else []

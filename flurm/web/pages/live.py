@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import AsyncIterator
 from http import HTTPStatus
 
@@ -17,6 +18,7 @@ import anyio.to_thread
 from starlette.responses import StreamingResponse
 from starlette.types import Message, Send
 
+from flurm.core import pools
 from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages import drawing
 from flurm.web.pages.visit import Trouble, Visit
@@ -42,6 +44,7 @@ class Stream(StreamingResponse):
     def __init__(self, visit: Visit, name: str) -> None:
         self._visit, self._name = visit, name
         self._servers = visit.site.system.env.published.http_servers
+        self._is_crowded = False
         self._ends_s = time.monotonic() + LIFE_S
         super().__init__(self._events(), media_type=MEDIA_TYPE, headers={"X-Accel-Buffering": "no"})
 
@@ -50,17 +53,19 @@ class Stream(StreamingResponse):
             with anyio.fail_after(PATIENCE_S):
                 await send(message)
 
-        self._visit.site.streams += 1
+        site, uid = self._visit.site, self._visit.context.uid
+        self._is_crowded = not pools.admits(MOST_STREAMS, site.streams, uid)
+        site.streams[uid] += 1
         try:
             await super().stream_response(in_time)
         except TimeoutError:
             return  # the server closes a connection whose answer is not complete
         finally:
-            self._visit.site.streams -= 1
+            site.streams -= Counter([uid])
 
     async def _events(self) -> AsyncIterator[str]:
         visit, sent = self._visit, dict[str, str]()
-        is_crowded = visit.site.streams > MOST_STREAMS
+        is_crowded = self._is_crowded
         yield f"retry: {CROWDED_AGAIN_MS if is_crowded else AGAIN_MS}\n" + _event("user", drawing.user_of(visit))
         while True:
             visit.cost_s = 0.0
@@ -92,7 +97,7 @@ class Stream(StreamingResponse):
             now_s = time.monotonic()
             if self._servers is not None and self._servers.is_ending:
                 return False
-            if now_s - began_s < max(SHORTEST_PAUSE_S, visit.cost_s * visit.site.streams / SHARE):
+            if now_s - began_s < max(SHORTEST_PAUSE_S, visit.cost_s * visit.site.streams.total() / SHARE):
                 continue
             has_changed = visit.site.system.env.published.known_cluster is not visit.context.cluster
             if has_changed or now_s - began_s >= quiet_s:

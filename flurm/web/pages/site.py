@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from actors.environment import ControllerSystem
 from flurm.web.pages.drawer import Drawer
 from flurm.web.pages.foresight import Foresight
@@ -19,7 +21,8 @@ class Site:
         self.system = system
         self.shown_to = shown_to
         self.drawer = Drawer()
-        self.streams = 0
+        self.streams = Counter[int]()
+        """The number of open event streams by uid."""
         self.kinds = Kinds()
         self.probes = Probes(system.env)
         self.meter = Meter(system.env, self.probes)

@@ -74,6 +74,7 @@ async def carry_out(visit: Visit, form: Form) -> Response:
 
     try:
         if asker is not None:
+            await asker.throttle("web UI submission")
             return await _on_to_the_job(visit, await asker.in_turn(lambda: submitted(asker)))
         status, failure = 401, "Your login has ended. Log in again in another tab, then send this once more."
     except UsageError as error:
