@@ -87,6 +87,7 @@ types: $(READY) ## types alone
 
 sim-raft: $(READY) ## Raft clusters alone, on simulated disks and networks (SEEDS=1000 FIRST=0; a failing seed is printed)
 	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc)
+	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc) --wipes
 
 otp: $(READY) ## the process runtime beside bare pykka, and 10,000 random trees against a model of supervision
 	$(PY) -m bench.otp

@@ -16,6 +16,7 @@ A cluster of one is the same with no peers.
 from __future__ import annotations
 
 import time
+import uuid
 from typing import Any
 
 import msgspec
@@ -105,7 +106,8 @@ class Consensus(GenServer[ControllerEnvironment]):
         known_index = store.segments.last_index
         state = State(server, writer, store, self.system.env.peers, first, known_index)
         self._meet(state, first)
-        self._happen(state, recovered)
+        storage_id = uuid.uuid4().hex if self.system.env.seed is None else f"seed-{self.system.env.seed}"
+        self._happen(state, msgspec.structs.replace(recovered, new_storage_id=storage_id))
         self._publish(state)
         return Ok(state)
 
@@ -252,7 +254,15 @@ class Consensus(GenServer[ControllerEnvironment]):
 
     def _publish(self, state: State) -> None:
         """For metrics and the health check; what needs it exact asks."""
-        self.system.env.published.consensus = state.server.status()
+        before, status = self.system.env.published.consensus, state.server.status()
+        self.system.env.published.consensus = status
+        if status.not_voting == (before.not_voting if before else ""):
+            return
+        if status.not_voting:
+            # In term 0 nothing suggests a lost disk: this is how every new cluster starts.
+            (log.warning if status.term else log.info)("this controller does not vote", reason=status.not_voting)
+        else:
+            log.info("this controller may vote now", term=status.term, last_index=status.last_index)
 
     def _send_chunk(self, state: State, effect: e.SendChunk) -> None:
         """Reading waits for the disk, so somebody else does it."""

@@ -70,6 +70,8 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         state |= NO_FIGURES
         with self.system.env.failures.of("figures of nodes and jobs"):
             state |= census(self.system.env.published.known_cluster)
+        if consensus is not None and consensus.not_voting:
+            state |= {"status": "unhealthy", "not_voting": consensus.not_voting}
         if missing:
             state["missing"] = missing
         if too_long := overloaded(self.system.processes()):

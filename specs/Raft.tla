@@ -30,6 +30,7 @@ CONSTANTS
     Targets,      \* sets of voters that an administrator may ask for
     MaxTerm, MaxLog, MaxCrashes,
     Lossy,        \* who may crash and lose what was not written
+    Wipeable,     \* who may lose its whole disk; that counts as a crash
     Appliers,     \* followers whose commit index is followed too; it decides nothing, so one is as good as all
     PreVote,      \* TRUE: pre-votes and transfers are steps; FALSE: anybody campaigns at any time, which allows more
     OldTerms,     \* TRUE: begin where two leaders have come and gone, each with an entry that nobody else has
@@ -43,16 +44,17 @@ VARIABLES
     pre,                             \* who has answered a member's pre-vote
     requests, grants, led, acks,     \* what has been said
     handed,                          \* transfers: whom the leader of a term told to campaign
-    crashes
+    crashes,
+    joining                          \* what a member that lost its disk has learned since
 
 memory == <<role, term, vote, log, commit>>
 disk == <<dterm, dvote, dlog>>
 said == <<requests, grants, led, acks, handed>>
-vars == <<memory, disk, pre, said, crashes>>
+vars == <<memory, disk, pre, said, crashes, joining>>
 
 Terms == 1..MaxTerm
 Nobody == "nobody"
-Special == {Voters, Lossy, Appliers, Cut} \cup Targets
+Special == {Voters, Lossy, Wipeable, Appliers, Cut} \cup Targets
 Symmetry == {p \in Permutations(Members) : \A S \in Special : {p[m] : m \in S} = S}
 
 Noop(t) == [term |-> t, holds |-> <<>>]
@@ -85,6 +87,8 @@ UpToDate(lastTerm, lastIndex, l) ==
     \/ Bug = "shorter log wins"
 
 NotLed == [by |-> Nobody, elections |-> 0, log |-> <<>>, commit |-> 0]
+NotJoining == [active |-> FALSE, replied |-> {}, term |-> 0, index |-> 0]
+StartsJoining == [NotJoining EXCEPT !.active = TRUE]
 
 Empty ==
     /\ log = [m \in Members |-> <<>>]
@@ -116,6 +120,7 @@ Init ==
     /\ pre = [m \in Members |-> {}]
     /\ handed = {}
     /\ crashes = 0
+    /\ joining = [m \in Members |-> NotJoining]
 
 -----------------------------------------------------------------------------
 (* The disk, and what is said once it has answered.  These speak of the    *)
@@ -171,7 +176,7 @@ AskBefore(m) ==
 (* Answering a pre-vote changes nothing at the member that answers.        *)
 GrantBefore(m, other) ==
     /\ role[m] = "precandidate"
-    /\ other \notin pre[m]
+    /\ other \notin pre[m] /\ ~joining[other].active
     /\ Reachable(m) /\ Reachable(other)
     /\ term[other] <= term[m] + 1
     /\ UpToDate(LastTerm(log[m]), Len(log[m]), log[other])
@@ -259,6 +264,7 @@ Crash(m) ==
     /\ log' = [log EXCEPT ![m] = dlog[m]]
     /\ commit' = [commit EXCEPT ![m] = 0]
     /\ pre' = [pre EXCEPT ![m] = {}]
+    /\ joining' = [joining EXCEPT ![m] = IF @.active THEN StartsJoining ELSE @]
     /\ UNCHANGED <<disk, said>>
 
 -----------------------------------------------------------------------------
@@ -360,7 +366,54 @@ Transfer(m, other) ==
     /\ UNCHANGED <<memory, disk, pre, requests, grants, led, acks, crashes>>
 
 -----------------------------------------------------------------------------
-Step(m) ==
+(* Lost storage: flurm/raft/joining.py. The member's earlier votes and     *)
+(* acknowledgements stay in the network and may still be counted.          *)
+
+Wipe(m) ==
+    /\ m \in Wipeable
+    /\ crashes < MaxCrashes
+    /\ crashes' = crashes + 1
+    /\ role' = [role EXCEPT ![m] = "follower"]
+    /\ term' = [term EXCEPT ![m] = 0] /\ dterm' = [dterm EXCEPT ![m] = 0]
+    /\ vote' = [vote EXCEPT ![m] = Nobody] /\ dvote' = [dvote EXCEPT ![m] = Nobody]
+    /\ log' = [log EXCEPT ![m] = <<>>] /\ dlog' = [dlog EXCEPT ![m] = <<>>]
+    /\ commit' = [commit EXCEPT ![m] = 0]
+    /\ pre' = [pre EXCEPT ![m] = {}]
+    /\ joining' = [joining EXCEPT ![m] = IF Bug = "a wiped member votes" THEN NotJoining ELSE StartsJoining]
+    /\ UNCHANGED said
+
+(* A probe's reply gives a peer's term and, from a leader, its last index. *)
+Probe(m, other) ==
+    /\ other # m /\ Reachable(m) /\ Reachable(other)
+    /\ LET heard == [joining[m] EXCEPT !.replied = @ \cup {other}] IN
+       joining' = [joining EXCEPT ![m] =
+           IF role[other] = "leader" /\ term[other] > heard.term
+           THEN [heard EXCEPT !.term = term[other], !.index = Len(log[other])] ELSE heard]
+    /\ IF term[other] > term[m] THEN LearnTerm(m, other) ELSE UNCHANGED <<memory, disk, pre, said, crashes>>
+
+LeaderIsConfirmed(m) ==
+    /\ term[m] > 0 /\ joining[m].term = term[m]
+    /\ \/ Deciders(Config(Prefix(led[term[m]].log, joining[m].index))) \subseteq joining[m].replied \cup {m}
+       \/ Bug = "a wiped member follows any leader"
+
+CatchUp(m) == LeaderIsConfirmed(m) /\ HandleAppendEntries(m, term[m]) /\ UNCHANGED joining
+
+(* The member regains its vote, but not for the current term.              *)
+Rejoin(m) ==
+    /\ LeaderIsConfirmed(m)
+    /\ Common(dlog[m], led[term[m]].log) >=
+           IF Bug = "catch up to the commit index only" THEN led[term[m]].commit ELSE joining[m].index
+    /\ joining' = [joining EXCEPT ![m] = NotJoining]
+    /\ vote' = [vote EXCEPT ![m] = led[term[m]].by]
+    /\ UNCHANGED <<role, term, log, commit, pre, led, handed, crashes>>
+    /\ Written(m)
+
+JoiningStep(m) ==
+    \/ \E other \in Members : Probe(m, other)
+    \/ CatchUp(m) \/ Rejoin(m) \/ (Sync(m) /\ UNCHANGED joining)
+
+-----------------------------------------------------------------------------
+VotingStep(m) ==
     \/ AskBefore(m) \/ Campaign(m) \/ BecomeLeader(m) \/ Sync(m)
     \/ \E other \in Members : GrantBefore(m, other) \/ LearnTerm(m, other) \/ Transfer(m, other)
     \/ \E request \in requests : HandleRequestVote(m, request)
@@ -368,9 +421,11 @@ Step(m) ==
     \/ \E t \in Terms : HandleAppendEntries(m, t) \/ LearnCommit(m, t)
     \/ \E n \in 1..MaxLog : AdvanceCommit(m, n)
 
-Wish(m) == Propose(m) \/ \E new \in Targets : ChangeMembership(m, new)
+Step(m) == IF joining[m].active THEN JoiningStep(m) ELSE VotingStep(m) /\ UNCHANGED joining
 
-Next == \E m \in Members : Step(m) \/ Wish(m) \/ Crash(m)
+Wish(m) == (Propose(m) \/ \E new \in Targets : ChangeMembership(m, new)) /\ UNCHANGED joining
+
+Next == \E m \in Members : Step(m) \/ Wish(m) \/ Crash(m) \/ Wipe(m)
 Spec == Init /\ [][Next]_vars
 LiveSpec == Init /\ [][\E m \in Members : Step(m) \/ Crash(m)]_vars /\ \A m \in Members : WF_vars(Step(m))
 
@@ -405,10 +460,12 @@ StateMachineSafety ==
         LET both == Min(commit[m], led[t].commit) IN Prefix(log[m], both) = Prefix(led[t].log, both)
 
 (* What a leader counted for a commit survives on disks of a majority.     *)
+(* A member that lost its disk counts for as long as it does not vote.     *)
 CommittedIsDurable ==
     \A m \in Members : role[m] = "leader" /\ commit[m] > 0 =>
         Majority({v \in Members : Len(dlog[v]) >= commit[m]
-                                  /\ Prefix(dlog[v], commit[m]) = Prefix(log[m], commit[m])},
+                                  /\ Prefix(dlog[v], commit[m]) = Prefix(log[m], commit[m])}
+                     \cup {v \in Members : joining[v].active},
                  Config(Prefix(log[m], commit[m])).voters)
 
 (* A member that nobody hears never makes the term grow.                   *)

@@ -53,7 +53,7 @@ def _model_values(constants: Mapping[str, str]) -> list[str]:
 _RAFT = {
     "Members": "{m1, m2, m3}", "Voters": "{m1, m2, m3}", "Targets": "{}", "MaxTerm": "2", "MaxLog": "2",
     "MaxCrashes": "0", "Lossy": "{}", "Appliers": "{}", "PreVote": "FALSE", "Cut": "{}", "Calm": "FALSE",
-    "OldTerms": "FALSE",
+    "OldTerms": "FALSE", "Wipeable": "{}",
 }  # fmt: skip
 _RAFT_SAFETY = (
     "TypeOK", "ElectionSafety", "LogMatching", "LeaderCompleteness", "StateMachineSafety", "CommittedIsDurable",
@@ -102,6 +102,7 @@ _FAILOVER_LIVENESS = ("EveryLaunchHappens", "EveryEndIsCarriedOut", "EverySubmis
 _DEFAULT = (
     _raft("three terms", MaxTerm="3"),
     _raft("a crash loses what was not written", Lossy="{m1}", MaxCrashes="1"),
+    _raft("a disk is wiped", Wipeable="{m1}", MaxCrashes="1"),
     _raft("followers apply", Appliers="{m1}"),
     _raft("pre-vote and transfer", PreVote="TRUE"),
     msgspec.structs.replace(
@@ -194,6 +195,7 @@ def _mutant(of: Model, bug: str, expected: str, **changes: str) -> Model:
 
 _PLAIN = _raft("")
 _CRASH = _raft("", Lossy="{m1}", MaxCrashes="1")
+_WIPE = msgspec.structs.replace(_raft("", Wipeable="{m1}", MaxCrashes="1"), invariants=("LeaderCompleteness",))
 _CUT = msgspec.structs.replace(_raft("", PreVote="TRUE", Cut="{m1}"), invariants=(*_RAFT_SAFETY, "CutOffIsHarmless"))
 _JOINT = _raft("", Voters="{m1}", Targets="{{m2, m3}}", MaxLog="3", Lossy="{m1}", MaxCrashes="1")
 _JOB = Model("JobLifeCycle", "", {**_JOBS, "MaxRestarts": "1", "MaxFaults": "1"}, _JOB_SAFETY, _JOB_ACTIONS)
@@ -212,6 +214,9 @@ MUTANTS = (
     _mutant(_PLAIN, "commit an old term", "LeaderCompleteness", MaxTerm="4", OldTerms="TRUE"),
     _mutant(_PLAIN, "commit what does not match", "StateMachineSafety", Appliers="{m1}"),
     _mutant(_PLAIN, "truncate what agrees", "CommittedIsDurable"),
+    _mutant(_WIPE, "a wiped member votes", "LeaderCompleteness"),
+    _mutant(_WIPE, "a wiped member follows any leader", "LeaderCompleteness"),
+    _mutant(_WIPE, "catch up to the commit index only", "LeaderCompleteness"),
     _mutant(_CRASH, "vote before durable", "ElectionSafety"),
     _mutant(_CRASH, "ask before durable", "ElectionSafety"),
     _mutant(_CRASH, "acknowledge before durable", "CommittedIsDurable"),

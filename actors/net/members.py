@@ -129,6 +129,8 @@ class Members:
                     self.transfer(self._member)
             time.sleep(POLL_S)
         if not self._published.in_charge:
+            if (status := self._published.consensus) is not None and status.not_voting:
+                raise Refused(f"this controller cannot stand for election: {status.not_voting}")
             raise Refused(f"the others did not elect this controller; {self._published.leader or 'nobody'} leads")
         return self._member
 
@@ -272,7 +274,8 @@ class Members:
 
 def check_those_left(voters: tuple[str, ...], status: Status, longest_ms: int) -> None:
     """Without a majority of them a removal can neither end nor be taken back. Raises Refused."""
-    silent = [name for name in voters if name in status.progress and status.progress[name].silent_ms >= longest_ms]
+    unavailable = {name for name, peer in status.progress.items() if peer.joining or peer.silent_ms >= longest_ms}
+    silent = [name for name in voters if name in unavailable]
     if silent and 2 * len(silent) >= len(voters):
         raise Refused(
             f"of {', '.join(voters)}, who would be left, no majority answers, and the cluster would stand still: "

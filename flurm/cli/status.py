@@ -22,6 +22,7 @@ _FAILURES = (
     ("closed", "drained", "no new jobs are taken until `flurm resume`: "),
     ("log_failure", "disk", "takes no commands, so this controller keeps nothing new: "),
     ("snapshot_failure", "snapshots", "fail, so the log grows and starts take longer: "),
+    ("not_voting", "raft", "this controller does not vote: "),
     ("checkpoint_failure", "checkpoints", "fail, so there is no new one to restore: "),
     ("scheduler_failure", "scheduler", ""),
     ("clocks", "clocks", ""),

@@ -26,7 +26,7 @@ def what_for(status: dict[str, Any], config: Config) -> str:
             others = ", ".join(sorted(trusted - {config.member_name})) or "the others"
             return (
                 f"for a majority of the controllers: start {others}, too, unless their disks are lost "
-                f"(see Split brain in docs/operations.md). {_where_they_run(members, config)}\n{_addition(config)}"
+                f"(see Lost storage in docs/operations.md). {_where_they_run(members, config)}\n{_addition(config)}"
                 f"{_distrust(status)}"
             )
     return ""

@@ -47,6 +47,8 @@ class Consensus:
         troubles = (_OTHER_KEY, strangers), (_DIFFERING, differing), (_OUTSIDE, outside)
         warnings = [text.format(", ".join(who)) for text, who in troubles if who]
         warnings += filter(None, [self._system.env.published.clocks.warning])
+        if status.not_voting:
+            warnings.append(f"{status.member} does not vote: {status.not_voting}")
         cluster = self._system.env.published.known_cluster
         return {
             "leader": status.leader or "none",
@@ -127,6 +129,8 @@ def _member_row(name: str, status: Status) -> dict[str, Any]:
     role = "leader" if name == status.leader else "voter" if name in configuration.voters else "learner"
     if configuration.outgoing and name not in configuration.voters and name in configuration.outgoing:
         role = "leaving"
+    if role == "voter" and (status.not_voting if name == status.member else progress and progress.joining):
+        role = "joining"
     return {
         "member": name,
         "role": role,

@@ -7,7 +7,7 @@
 ``member``    the state of one member                ``server``    takes events in, hands them to the rules
 
 and the rules: ``election``, ``following``, ``replication``, ``membership``, ``snapshotting``, ``reads``, ``transfer``,
-``machine``.
+``machine``, ``joining``.
 
 Whoever drives a server (an actor, a test, a simulator) hands it one event at a time and carries out the effects in the
 order in which they come.

@@ -58,7 +58,7 @@ def campaign(me: Member, transfer: bool = False, heir: str | None = None) -> Non
         return
     me.follow(None)
     me.role = Role.CANDIDATE
-    me.hard_state = HardState(term=me.term + 1, voted_for=me.member)
+    me.hard_state = HardState(me.term + 1, me.member, me.hard_state.identity)
     me.following = Following(me.commit_index)
     me.ballot = Ballot(term=me.term, pre=False, transfer=transfer, heir=heir, votes={})
     me.arm_election()
@@ -82,6 +82,8 @@ def may_stand(me: Member) -> bool:
     That goes by the newest configuration, and as long as that may still be cut off by those before it: a member that a
     change removes may be the only one that has the entry which says so (thesis, section 4.2.2).
     """
+    if me.joining is not None:
+        return False
     if me.votes:
         return True
     for index, configuration in reversed(me.configurations):
@@ -118,7 +120,7 @@ def request_vote(me: Member, request: RequestVote) -> None:
         return
     me.arm_election()
     if me.hard_state.voted_for is None:
-        me.hard_state = HardState(me.term, request.sender)
+        me.hard_state = HardState(me.term, request.sender, me.hard_state.identity)
         me.ballot = None
         me.save_hard_state()
     elif me.saved == me.hard_state:

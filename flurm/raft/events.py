@@ -28,6 +28,8 @@ class Recovered(msgspec.Struct, frozen=True):
     snapshot_term: int = 0
     entries: tuple[Entry, ...] = ()
     configuration: Configuration | None = None
+    new_storage_id: str | None = None
+    """A unique id for storage that needs a new identity. None declares that the storage cannot have been lost."""
 
 
 class Tick(msgspec.Struct, frozen=True):

@@ -82,7 +82,10 @@ def _refuse(me: Member, message: AppendEntries) -> None:
 
 
 def _reply(me: Member, accepted: bool, index: int, term: int = 0) -> AppendReply:
-    return AppendReply(me.member, me.term, accepted, index, term, me.following.round, me.machines, me.state_lags)
+    joining = me.joining is not None
+    return AppendReply(
+        me.member, me.term, accepted, index, term, me.following.round, me.machines, me.state_lags, joining
+    )
 
 
 def stored(me: Member) -> None:

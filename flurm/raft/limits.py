@@ -21,6 +21,13 @@ class Timing(msgspec.Struct, frozen=True):
     clock_drift_bound: float | None = None
     """In the time in which the fastest member's clock shows 1 s, the slowest one's shows at least 1 s less this. None:
     nobody has said, so clocks decide nothing and there are no leases (``reads``)."""
+    min_probe_timeout_ms: int = 3_000
+    """The time that running peers need to connect to a member that has just started."""
+
+    @property
+    def probe_timeout_ms(self) -> int:
+        """How long a joining member waits for every voter before it settles for a quorum; longer than any election."""
+        return max(self.min_probe_timeout_ms, 4 * self.election_ms[1])
 
     @property
     def lease_ms(self) -> int:

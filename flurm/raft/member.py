@@ -34,7 +34,7 @@ from flurm.raft.effects import (
 from flurm.raft.events import ChangeMembership
 from flurm.raft.limits import Limits, Timing
 from flurm.raft.log import LogView
-from flurm.raft.messages import AppendEntries, Message
+from flurm.raft.messages import AppendEntries, Message, ProbeReply
 from flurm.raft.progress import Progress
 from flurm.raft.records import Configuration, Entry, EntryKind, HardState, Role
 
@@ -70,6 +70,27 @@ class Following(msgspec.Struct):
     """An answer waits for the term to be durable."""
     postponed: AppendEntries | None = None
     """It wants to replace entries that are still being written."""
+
+
+class Joining(msgspec.Struct):
+    """What a member with new storage has learned from its peers since it started."""
+
+    storage_id: str
+    replies: dict[str, ProbeReply] = {}
+    contacts: set[str] = set()
+    """Leaders and candidates that have sent a message. The member's own configuration may not list them."""
+    probe_due_ms: int = 0
+    timed_out: bool = False
+    """Whether the member has stopped waiting for a reply from every voter."""
+    leader: str | None = None
+    target_term: int = 0
+    """The term whose leader the replies have confirmed. The member votes once it has that log to ``target_index``."""
+    target_index: int = 0
+
+    @property
+    def nonce(self) -> str:
+        """The value that proves a reply to be newer than this storage and, after the timeout, newer than that."""
+        return f"{self.storage_id}/{self.timed_out:d}"
 
 
 class Receiving(msgspec.Struct):
@@ -137,6 +158,7 @@ class Member:
         """What holds where neither log nor snapshot names members."""
         self.waiting: dict[int, Waiting] = {}
         self.waiting_bytes = 0
+        self.joining: Joining | None = None
         self.ballot: Ballot | None = None
         self.election_due_ms: int | None = None
         self.heard_ms: int | None = None
@@ -171,6 +193,11 @@ class Member:
     def term(self) -> int:
         """The newest term this member knows of."""
         return self.hard_state.term
+
+    @property
+    def has_stored_members(self) -> bool:
+        """Whether the configuration comes from the log or a snapshot."""
+        return self.configuration is not self.origin
 
     @property
     def installing(self) -> bool:
@@ -333,7 +360,7 @@ class Member:
 
     def follow_in(self, term: int) -> None:
         """Take on a newer term, whose leader is not known yet."""
-        self.hard_state = HardState(term=term)
+        self.hard_state = HardState(term, None, self.hard_state.identity)
         self.following = Following(self.commit_index)
         self.follow(None)
         self.save_hard_state()

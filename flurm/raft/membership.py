@@ -97,7 +97,8 @@ def _behind(me: Member, target: Configuration) -> list[str]:
     """The new voters that lack too much of the log, or what says that they belong to the cluster."""
     enough = max(me.log.last_index - me.limits.learner_lag, me.configurations[-1][0], 1)
     newcomers = set(target.voters) - me.voters
-    return sorted(name for name in newcomers if name not in me.progress or me.progress[name].match_index < enough)
+    ready = {name for name, progress in me.progress.items() if progress.match_index >= enough and not progress.joining}
+    return sorted(newcomers - ready)
 
 
 def advance(me: Member) -> None:

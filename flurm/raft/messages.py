@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from flurm.raft.records import Configuration, Entry
+from flurm.raft.records import Configuration, Entry, StorageState
 
 
 class Message(msgspec.Struct, frozen=True, tag=True):
@@ -34,6 +34,17 @@ class RequestVote(Message, frozen=True, tag=True):
     last_term: int
     pre: bool = False
     transfer: bool = False
+    probe: str = ""
+    """A nonce that turns the request into a joining member's probe, which is answered with a ProbeReply."""
+
+
+class ProbeReply(Message, frozen=True, tag=True):
+    """What the sender's storage holds. Earlier releases never probe, so they never receive this message."""
+
+    probe: str
+    state: StorageState
+    last_index: int
+    configuration: Configuration
 
 
 class VoteReply(Message, frozen=True, tag=True):
@@ -71,6 +82,8 @@ class AppendReply(Message, frozen=True, tag=True):
     """The oldest and the newest version of the state machine that the sender can do."""
     state_lags: bool = False
     """The sender could not serve as leader yet."""
+    joining: bool = False
+    """The sender has new storage and does not vote yet."""
 
 
 class InstallSnapshot(Message, frozen=True, tag=True):
@@ -99,7 +112,7 @@ class TimeoutNow(Message, frozen=True, tag=True):
 
 
 AnyMessage: TypeAlias = (
-    RequestVote | VoteReply | AppendEntries | AppendReply | InstallSnapshot | SnapshotReply | TimeoutNow
+    RequestVote | VoteReply | AppendEntries | AppendReply | InstallSnapshot | SnapshotReply | TimeoutNow | ProbeReply
 )
 
 _ENCODER = msgspec.msgpack.Encoder()

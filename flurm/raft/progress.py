@@ -55,6 +55,7 @@ class Progress(msgspec.Struct):
     machines: tuple[int, int] | None = None
     """The oldest and the newest version of the state machine that it can do, once it has said so in this term."""
     state_lags: bool = False
+    joining: bool = False
     leaving_until_ms: int | None = None
     """It no longer belongs to the cluster and is told so until then."""
 

@@ -56,11 +56,36 @@ class Configuration(msgspec.Struct, frozen=True):
         return msgspec.msgpack.decode(payload, type=Configuration)
 
 
+class StorageState(enum.Enum):
+    """Whether a member may vote with its storage; ``joining`` has the transitions. The values are stored on disk."""
+
+    JOINING = "joining"
+    """The storage is new and may replace a lost disk. The member does not vote."""
+    BOOTSTRAP = "bootstrap"
+    """The member votes, but has not yet committed an entry together with peers."""
+    MEMBER = "member"
+    """The storage holds everything that the member has promised to its peers."""
+
+
+class StorageIdentity(msgspec.Struct, frozen=True):
+    """The random id of a member's storage, the member that owns it, and its state."""
+
+    id: str
+    member: str
+    state: StorageState
+
+
 class HardState(msgspec.Struct, frozen=True):
     """What a member must never forget: its term and whom it voted for in that term (Raft paper, figure 2)."""
 
     term: int = 0
     voted_for: str | None = None
+    identity: StorageIdentity | None = None
+
+    @property
+    def storage_state(self) -> StorageState:
+        """The state in the storage identity, or MEMBER if there is no identity."""
+        return self.identity.state if self.identity else StorageState.MEMBER
 
 
 class Role(enum.Enum):
@@ -80,6 +105,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     next_index: int
     phase: str
     silent_ms: int
+    joining: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -107,3 +133,5 @@ class Status(msgspec.Struct, frozen=True):
     """Of the entry at `last_index`."""
     has_stored_members: bool = True
     """`configuration` is from the log or a snapshot, and not the one that the server was made with."""
+    not_voting: str = ""
+    """Why this member's storage does not allow it to vote; empty if it does."""

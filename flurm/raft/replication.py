@@ -146,7 +146,7 @@ def append_reply(me: Member, reply: AppendReply) -> None:
         progress.match_index = 0  # no late answer, so it has lost its disk: else it would never be sent anything again
     progress.heard_ms = me.now_ms
     progress.round = max(progress.round, reply.round)
-    progress.machines, progress.state_lags = reply.machines, reply.state_lags
+    progress.machines, progress.state_lags, progress.joining = reply.machines, reply.state_lags, reply.joining
     if not reply.accepted:
         _step_back(me, progress, reply)
         return

@@ -19,7 +19,7 @@ about new ones.
 
 from __future__ import annotations
 
-from flurm.raft import election, following, machine, membership, reads, replication, snapshotting, transfer
+from flurm.raft import election, following, joining, machine, membership, reads, replication, snapshotting, transfer
 from flurm.raft.effects import Effect, RejectReason
 from flurm.raft.events import (
     Appended,
@@ -49,12 +49,13 @@ from flurm.raft.messages import (
     AppendReply,
     InstallSnapshot,
     Message,
+    ProbeReply,
     RequestVote,
     SnapshotReply,
     TimeoutNow,
     VoteReply,
 )
-from flurm.raft.records import Configuration, EntryKind, HardState, MemberStatus, Role, Status
+from flurm.raft.records import Configuration, EntryKind, HardState, MemberStatus, Role, Status, StorageState
 
 __all__ = ["Limits", "RaftServer", "Timing"]
 
@@ -96,13 +97,14 @@ class RaftServer(Member):
             configuration=self.configuration,
             snapshot_index=self.snapshot_index,
             progress={
-                name: MemberStatus(p.match_index, p.next_index, p.phase.value, self.now_ms - p.heard_ms)
+                name: MemberStatus(p.match_index, p.next_index, p.phase.value, self.now_ms - p.heard_ms, p.joining)
                 for name, p in self.progress.items()
             },
             longest_silence_ms=self.longest_silence_ms,
             known_commit=max(self.commit_index, self.following.leader_commit),
             last_term=self.log.last_term,
-            has_stored_members=self.configuration is not self.origin,
+            has_stored_members=self.has_stored_members,
+            not_voting=joining.describe(self, self.joining) if self.joining else "",
         )
 
     @property
@@ -117,6 +119,8 @@ class RaftServer(Member):
             due.append(self.ballot.ask_again_ms)
         if self.transfer is not None:
             due.append(self.transfer.give_up_ms)
+        if self.joining is not None:
+            due.append(self.joining.probe_due_ms)
         return min(due, default=None)
 
     @property
@@ -139,7 +143,7 @@ class RaftServer(Member):
             case Appended():
                 self._appended(event)
             case Received():
-                self._step(event.message)
+                self._receive(event.message)
             case Tick():
                 self._tick(event)
             case AppendFailed():
@@ -177,6 +181,8 @@ class RaftServer(Member):
 
     def _settle(self) -> None:
         """Do what the event has made possible."""
+        if self.joining is not None or (self.others and self.hard_state.storage_state is StorageState.BOOTSTRAP):
+            joining.advance(self)
         if self.role is Role.LEADER:
             if self.change is not None or self.outgoing or not self.votes:
                 membership.advance(self)
@@ -198,6 +204,8 @@ class RaftServer(Member):
         self.following.verified_index = self.commit_index
         assert self.log.last_term <= self.term, f"the log is in term {self.log.last_term}, the member in {self.term}"
         self.role = Role.FOLLOWER
+        if event.new_storage_id is not None:
+            joining.identify_storage(self, event.new_storage_id)
         if self.sole_voter and not election.has_promised(self):
             election.campaign(self)
 
@@ -206,6 +214,8 @@ class RaftServer(Member):
         self.save_term_first()
         if self.recovered_ms is None and self.role is not Role.RECOVERING:
             self.recovered_ms = self.now_ms
+        if self.joining is not None:
+            joining.tick(self, self.joining)
         transfer.tick(self)
         if self.role is not Role.LEADER:
             if self.role is not Role.RECOVERING:
@@ -285,10 +295,19 @@ class RaftServer(Member):
             self.follow(None)
         election.stand_back(self)
 
-    def _step(self, message: Message) -> None:
-        """Take a message from another member: the rule of terms first, then the message's own rule."""
+    def _receive(self, message: Message) -> None:
         if self.role is Role.RECOVERING or message.sender == self.member:
             return
+        if isinstance(message, RequestVote) and message.probe:
+            joining.answer_probe(self, message)
+        elif self.joining is not None:
+            if joining.admit(self, self.joining, message):
+                self._step(message)
+        elif not isinstance(message, ProbeReply):
+            self._step(message)
+
+    def _step(self, message: Message) -> None:
+        """Take a message from another member: the rule of terms first, then the message's own rule."""
         if isinstance(message, RequestVote):
             if message.pre:
                 election.answer_beforehand(self, message)

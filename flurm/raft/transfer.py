@@ -53,7 +53,7 @@ def best_successor(me: Member) -> str | None:
 
     def fitness(name: str) -> tuple[bool, int, int]:
         its = me.progress[name]
-        is_ready = not its.state_lags and me.commit_index - its.match_index <= me.limits.learner_lag
+        is_ready = not (its.state_lags or its.joining) and me.commit_index - its.match_index <= me.limits.learner_lag
         return is_ready, its.match_index, its.heard_ms
 
     voters = [name for name in sorted(me.voters & me.progress.keys()) if replication.answers(me, me.progress[name])]

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.simulation import raft_world
-from flurm.simulation.faults import Plan, plan_of
+from flurm.simulation.faults import Plan, plan_of, with_disk_wipes
 from flurm.simulation.recording import Recorder
 from flurm.simulation.shrink import shrink
 
@@ -26,23 +26,27 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--first", type=int, default=0, metavar="SEED", help="the first of them (0)")
     parser.add_argument("--processes", type=int, default=1, metavar="P", help="how many to run at a time (1)")
     parser.add_argument("--plan", type=Path, metavar="FILE", help="run this plan, as printed for a failure, instead")
-    parser.add_argument("--trace", type=Path, metavar="DIR", help="write each run's steps there, for specs.traces too")
+    exclusive = parser.add_mutually_exclusive_group()
+    exclusive.add_argument("--wipes", action="store_true", help="also replace members' disks with empty ones")
+    exclusive.add_argument(
+        "--trace", type=Path, metavar="DIR", help="write each run's steps there, for specs.traces too"
+    )
     options = parser.parse_args(arguments)
     if options.trace:
         options.trace.mkdir(parents=True, exist_ok=True)
     if options.plan:
         plan = msgspec.json.decode(options.plan.read_bytes(), type=Plan)
         return _report_one(_run(plan, options.trace), plan)
-    return _run_many(options.first, options.seeds, options.processes, options.trace)
+    return _run_many(options.first, options.seeds, options.processes, options.trace, options.wipes)
 
 
-def _run_many(first: int, count: int, processes: int, traces: Path | None) -> int:
+def _run_many(first: int, count: int, processes: int, traces: Path | None, wipes: bool) -> int:
     started, failed, steps, commits, elections = time.monotonic(), 0, 0, 0, 0
-    for outcome in _outcomes(range(first, first + count), processes, traces):
+    for outcome in _outcomes(range(first, first + count), processes, traces, wipes):
         steps, commits, elections = steps + outcome.steps, commits + outcome.commits, elections + outcome.elections
         if outcome.problem:
             failed += 1
-            _report_one(outcome, plan_of(outcome.seed))
+            _report_one(outcome, _plan(outcome.seed, wipes), wipes)
     took_s = time.monotonic() - started
     print(
         f"{count} seeds from {first}: {failed} failed, {steps} steps, {elections} elections, "
@@ -51,8 +55,8 @@ def _run_many(first: int, count: int, processes: int, traces: Path | None) -> in
     return 1 if failed else 0
 
 
-def _outcomes(seeds: range, processes: int, traces: Path | None) -> Iterator[raft_world.Outcome]:
-    run = functools.partial(_run_seed, traces=traces)
+def _outcomes(seeds: range, processes: int, traces: Path | None, wipes: bool) -> Iterator[raft_world.Outcome]:
+    run = functools.partial(_run_seed, traces=traces, wipes=wipes)
     if processes == 1:
         yield from map(run, seeds)
         return
@@ -60,8 +64,12 @@ def _outcomes(seeds: range, processes: int, traces: Path | None) -> Iterator[raf
         yield from pool.imap_unordered(run, seeds, chunksize=20)
 
 
-def _run_seed(seed: int, traces: Path | None) -> raft_world.Outcome:
-    return _run(plan_of(seed), traces)
+def _plan(seed: int, wipes: bool) -> Plan:
+    return with_disk_wipes(plan_of(seed)) if wipes else plan_of(seed)
+
+
+def _run_seed(seed: int, traces: Path | None, wipes: bool) -> raft_world.Outcome:
+    return _run(_plan(seed, wipes), traces)
 
 
 def _run(plan: Plan, traces: Path | None) -> raft_world.Outcome:
@@ -71,13 +79,13 @@ def _run(plan: Plan, traces: Path | None) -> raft_world.Outcome:
         return raft_world.run(plan, Recorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
 
 
-def _report_one(outcome: raft_world.Outcome, plan: Plan) -> int:
+def _report_one(outcome: raft_world.Outcome, plan: Plan, wipes: bool = False) -> int:
     if not outcome.problem:
         print(f"seed {outcome.seed}: all held, {outcome.steps} steps, {outcome.commits} entries committed")
         return 0
     small = shrink(plan, lambda candidate: bool(raft_world.run(candidate).problem))
     print(f"seed {outcome.seed}: {outcome.problem} (at {outcome.ended_ms:.0f} ms, step {outcome.steps})")
-    print(f"  again: python -m flurm.simulation raft --seeds 1 --first {outcome.seed}")
+    print(f"  again: python -m flurm.simulation raft --seeds 1 --first {outcome.seed}{' --wipes' if wipes else ''}")
     print(f"  with fewer faults: {raft_world.run(small).problem}")
     print(f"  plan: {msgspec.json.encode(small).decode()}")
     return 1

@@ -24,6 +24,7 @@ class FaultKind(enum.Enum):
     DISK_FULL = "disk_full"
     DISK_SLOW = "disk_slow"
     DISK_BROKEN = "disk_broken"
+    DISK_WIPE = "disk_wipe"
     DRIFT = "drift"
     SNAPSHOT = "snapshot"
     TRANSFER = "transfer"
@@ -127,6 +128,31 @@ def plan_of(seed: int) -> Plan:
         kept_entries=draw.choice((0, 3, 30)),
         clock_drift_bound=DRIFT_BOUND if leases else None,
     )
+
+
+def with_disk_wipes(plan: Plan) -> Plan:
+    """Add disk wipes to a plan, some of them at the moment when the wiped member's vote would lose entries."""
+    draw = random.Random(f"wipes/{plan.seed}")
+    faults = list(plan.faults)
+    for _ in range(draw.randint(2, 6)):
+        at_ms = draw.randint(400, plan.duration_ms + 2_000)
+        back_ms = at_ms + draw.choice((1, 20, 300))
+        victim, *others = draw.sample(plan.voters, len(plan.voters))
+        faults.append(Fault(FaultKind.DISK_WIPE, at_ms, back_ms, (victim,)))
+        if draw.random() < 0.5:
+            # The member restarts while it is catching up.
+            crash_ms = back_ms + draw.randint(10, 200)
+            faults.append(Fault(FaultKind.CRASH, crash_ms, crash_ms + 5, (victim,)))
+        if draw.random() < 0.7 and len(others) > 1:
+            # A minority misses entries or an election, and then forms a majority with the wiped member.
+            stale = tuple(others[: len(others) // 2])
+            split_ms = at_ms + draw.choice((0, 0, 60, 120))
+            faults += [
+                Fault(FaultKind.PARTITION, at_ms - draw.choice((100, 300)), at_ms, stale),
+                Fault(FaultKind.CAMPAIGN, at_ms - 80, at_ms, (others[-1],)),
+                Fault(FaultKind.PARTITION, split_ms, split_ms + draw.choice((600, 2_000)), (victim, *stale)),
+            ]
+    return msgspec.structs.replace(plan, faults=tuple(sorted(faults, key=lambda fault: fault.at_ms)))
 
 
 def _fault(draw: random.Random, voters: tuple[str, ...], spares: tuple[str, ...], duration_ms: int) -> Fault:

@@ -21,14 +21,14 @@ from flurm.raft import effects as e
 from flurm.raft import events as v
 from flurm.raft.limits import Limits, Timing
 from flurm.raft.messages import InstallSnapshot, Message
-from flurm.raft.records import Configuration, Entry, Role
+from flurm.raft.records import Configuration, Entry, Role, StorageState
 from flurm.raft.server import RaftServer
 from flurm.simulation.disk import Disk, Snapshot
 from flurm.simulation.faults import Fault, FaultKind, Plan
 from flurm.simulation.invariants import History, Violation, commit_is_durable, commit_is_of_own_term
 from flurm.simulation.network import Network, between
 
-TIMING = Timing(catch_up_ms=1_000)
+TIMING = Timing(catch_up_ms=1_000, min_probe_timeout_ms=0)
 PATIENCE_MS = 6_000
 TICK_MS = 10
 CHUNK_BYTES = 16
@@ -45,6 +45,7 @@ class Outcome(msgspec.Struct, frozen=True):
     reads: int = 0
     elections: int = 0
     ended_ms: float = 0.0
+    wipes: int = 0
 
 
 class Member:
@@ -54,6 +55,7 @@ class Member:
         self.name = name
         self.origin = origin
         self.disk = disk
+        self.lost_disks: list[Disk] = []
         self.server: RaftServer | None = None
         self.configuration = origin
         """The one in force, as the effects tell of it: a commit counts under the one before those that follow it."""
@@ -65,6 +67,16 @@ class Member:
         self.clock_from = 0.0
         self.clock_shown = 0.0
         self.clock_rate = 1.0
+
+    @property
+    def storage_state(self) -> StorageState:
+        """The state that a restart would find on the disk."""
+        identity = self.disk.hard_state.identity
+        return identity.state if identity else StorageState.JOINING
+
+    def has_stored(self, entry: Entry) -> bool:
+        """Whether the entry reached a disk. A leader may count an acknowledgement from a disk that was lost since."""
+        return any(disk.holds(entry) for disk in (self.disk, *self.lost_disks))
 
     def clock(self, now: float) -> int:
         """What its clock shows, in milliseconds; it never goes back."""
@@ -106,6 +118,8 @@ class World:
         self._reads: dict[int, int] = {}
         self._reads_until = 0.0
         self._down: dict[str, int] = {}
+        self._voter_sets = {plan.voters}
+        """Every set of voters that some member may go by."""
         self.network = Network(random.Random(f"network/{plan.seed}"), plan.delay_ms)
         self.members: dict[str, Member] = {}
         for name in plan.everybody:
@@ -167,7 +181,7 @@ class World:
         member.configuration = member.origin
         member.sending = {}
         self._check_snapshot(member)
-        self.tell(member, recovered)
+        self.tell(member, msgspec.structs.replace(recovered, new_storage_id=f"{member.name}{member.life}"))
         self.tell(member, v.StateLags(member.life % 2 == 0))
         self.tell(member, v.Tick(member.clock(self.now)))
 
@@ -282,7 +296,7 @@ class World:
         self.history.committed_by(member.name, server.term, entries)
         member.applied = entries[-1].index
         if news:
-            holders = [name for name, other in self.members.items() if other.disk.holds(entries[-1])]
+            holders = [name for name, other in self.members.items() if other.has_stored(entries[-1])]
             commit_is_durable(entries[-1], member.configuration, holders)
         if led == server.term and server.role is Role.LEADER:
             commit_is_of_own_term(member.name, entries[-1], server.term)
@@ -435,6 +449,15 @@ class World:
     def _disk_broken(self, fault: Fault) -> None:
         self._victim(fault).disk.broken = True
 
+    def _disk_wipe(self, fault: Fault) -> None:
+        """Replace a member's disk with an empty one, unless no protocol could survive that."""
+        member = self._victim(fault)
+        lost = {name for name, other in self.members.items() if other.storage_state is not StorageState.MEMBER}
+        if all(_survives(voters, lost | {member.name}) for voters in self._voter_sets):
+            self._crash(fault)
+            member.lost_disks.append(member.disk)
+            member.disk = self._new_disk(member.name)
+
     def _drift(self, fault: Fault) -> None:
         member = self._victim(fault)
         member.set_rate(self.now, fault.amount)
@@ -452,7 +475,16 @@ class World:
         self.tell(self._victim(fault), v.Campaign())
 
     def _membership(self, fault: Fault) -> None:
-        self._tell_leader(v.ChangeMembership(fault.members, fault.others))
+        """Change the voters, unless the rest could not elect a leader; `flurm cluster remove` refuses that too."""
+        joining = {
+            name
+            for name, member in self.members.items()
+            if member.storage_state is StorageState.JOINING and (name in self.plan.voters or member.lost_disks)
+        }
+        if _survives(fault.members, joining):
+            self._tell_leader(v.ChangeMembership(fault.members, fault.others))
+            servers = [member.server for member in self.members.values() if member.server is not None]
+            self._voter_sets |= {server.change.request.voters for server in servers if server.change is not None}
 
     def _tell_leader(self, event: v.Event) -> None:
         for member in self.members.values():
@@ -491,8 +523,13 @@ class World:
             if self.members[name].applied < leader.commit_index - 5
             or (server := self.members[name].server) is None
             or server.leader != leader.member
+            or server.joining is not None
         ]
         return f"{', '.join(sorted(behind))} do not follow" if behind else ""
+
+
+def _survives(voters: tuple[str, ...], lost: set[str]) -> bool:
+    return 2 * len(lost.intersection(voters)) < len(voters)
 
 
 _FAULTS: dict[FaultKind, Callable[[World, Fault], None]] = {
@@ -506,6 +543,7 @@ _FAULTS: dict[FaultKind, Callable[[World, Fault], None]] = {
     FaultKind.DISK_FULL: World._disk_full,
     FaultKind.DISK_SLOW: World._disk_slow,
     FaultKind.DISK_BROKEN: World._disk_broken,
+    FaultKind.DISK_WIPE: World._disk_wipe,
     FaultKind.DRIFT: World._drift,
     FaultKind.SNAPSHOT: World._snapshot,
     FaultKind.TRANSFER: World._transfer,
@@ -534,4 +572,5 @@ def run(plan: Plan, record: Record | None = None) -> Outcome:
         reads=world.reads,
         elections=len(world.history.leaders),
         ended_ms=world.now,
+        wipes=sum(len(member.lost_disks) for member in world.members.values()),
     )

@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.raft.records import HardState
 from flurm.storage import hard_state, reading
 from flurm.storage.blobs import BlobMissing, BlobStore
 from flurm.storage.errors import CorruptFile, StorageError
@@ -151,9 +150,11 @@ class _Check:
             self._unreadable(path, error)
             return
         self._report.facts["hard_state"] = {"term": found.term, "voted_for": found.voted_for}
+        if found.identity is not None:
+            self._report.facts["identity"] = msgspec.to_builtins(found.identity)
         last_term = self._segments[-1].scan.last_term if self._segments else 0
         if found.term < last_term:
-            lost = "the file is missing" if found == HardState() else f"found {found.term}"
+            lost = "the file is missing" if not path.exists() else f"found {found.term}"
             self._damage(path, 0, f"expected term {last_term} or later, {lost}", hard_state.ADVICE)
 
     def _check_fit(self, newest: SnapshotInfo | None) -> None:

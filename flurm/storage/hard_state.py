@@ -2,6 +2,8 @@
 
 A msgpack array of term and vote behind its CRC-32C. A member that forgets its vote can vote twice, so a file that
 cannot be read is an error, not a fresh start; only a file that was never written is.
+
+The storage identity is in a second file beside it, which earlier releases ignore.
 """
 
 from __future__ import annotations
@@ -10,11 +12,13 @@ from pathlib import Path
 
 import google_crc32c
 import msgpack
+import msgspec
 
-from flurm.raft.records import HardState
+from flurm.raft.records import HardState, StorageIdentity, StorageState
 from flurm.storage.errors import CorruptLog, from_os_error
 from flurm.storage.files import make_directory, remove_leftovers, write_atomically
 
+IDENTITY = "identity"
 _CRC_SIZE = 4
 ADVICE = (
     "This member no longer knows whom it voted for. A cluster of one may restore the file from a backup; a member of "
@@ -27,6 +31,7 @@ class HardStateFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self._saved_identity: StorageIdentity | None = None
         make_directory(path.parent)
         remove_leftovers(path.parent)
 
@@ -36,20 +41,32 @@ class HardStateFile:
 
     def save(self, state: HardState) -> None:
         """Make ``state`` durable. Raises StorageError; the former one stands then."""
-        body = msgpack.packb((state.term, state.voted_for))
-        write_atomically(self.path, [google_crc32c.value(body).to_bytes(_CRC_SIZE, "little"), body])
+        identity = state.identity
+        files = [(self.path, msgpack.packb((state.term, state.voted_for)))]
+        if identity is not None and identity != self._saved_identity:
+            # A crash between the two writes must leave the member without a vote rather than with an unearned one.
+            position = 0 if identity.state is StorageState.JOINING else 1
+            files.insert(position, (self.path.with_name(IDENTITY), msgspec.msgpack.encode(identity)))
+        for path, body in files:
+            write_atomically(path, [google_crc32c.value(body).to_bytes(_CRC_SIZE, "little"), body])
+        self._saved_identity = identity
 
 
 def read(path: Path) -> HardState:
     """The hard state in ``path``; the initial one where there is no such file. Raises CorruptLog, StorageError."""
+    vote, identity = _read_checked(path), _read_checked(path.with_name(IDENTITY))
+    term, voted_for = msgpack.unpackb(vote) if vote else (0, None)
+    return HardState(term, voted_for, msgspec.msgpack.decode(identity, type=StorageIdentity) if identity else None)
+
+
+def _read_checked(path: Path) -> bytes | None:
     try:
         data = path.read_bytes()
     except FileNotFoundError:
-        return HardState()
+        return None
     except OSError as error:
         raise from_os_error("reading", path, error) from error
     expected, found = int.from_bytes(data[:_CRC_SIZE], "little"), google_crc32c.value(data[_CRC_SIZE:])
     if len(data) <= _CRC_SIZE or expected != found:
         raise CorruptLog(path, 0, f"expected CRC-32C {expected:08x}, found {found:08x}", ADVICE)
-    term, voted_for = msgpack.unpackb(data[_CRC_SIZE:])
-    return HardState(term, voted_for)
+    return data[_CRC_SIZE:]

@@ -4,6 +4,7 @@
 
     lock                    who owns the directory
     raft/hard_state         term and vote
+    raft/identity           the storage's id, its owner, and whether that member may vote
     raft/log-*.seg          the segment log
     snapshots/*.snap        the last two snapshots
     blobs/                  job scripts and environments

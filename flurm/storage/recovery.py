@@ -31,7 +31,8 @@ from flurm.storage.records import (
 
 _SECTOR = 512
 DAMAGE_ADVICE = (
-    "Nothing was changed. Restore this directory from a backup or from another controller, "
+    "Nothing was changed. On one of several controllers, move raft, snapshots and blobs out of the state directory: "
+    "it then copies the leader's log. Restore a single controller from a backup, "
     "or remove the damaged segment and all later ones if losing their entries is acceptable."
 )
 

@@ -199,7 +199,9 @@ def test_the_version_is_not_switched_while_members_change():
 
 def test_a_member_of_a_release_that_says_nothing_can_do_the_first_version_alone():
     said = encode(AppendReply("b", 3, True, 7))
-    without = said.replace(b"\x89", b"\x87", 1).replace(b"\xa8machines\x92\x01\x01\xaastate_lags\xc2", b"")
+    without = said.replace(b"\x8a", b"\x87", 1).replace(
+        b"\xa8machines\x92\x01\x01\xaastate_lags\xc2\xa7joining\xc2", b""
+    )
     assert len(without) < len(said)
     assert (decode(without).machines, decode(without).state_lags) == ((1, 1), False)
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from flurm.raft import effects as e
-from flurm.raft import election, following, membership, quorum, reads, replication, snapshotting
+from flurm.raft import election, following, joining, membership, quorum, reads, replication, snapshotting
 from flurm.raft.limits import Timing
 from flurm.raft.member import Member
 from flurm.raft.messages import VoteReply
@@ -198,6 +198,13 @@ MUTANTS: dict[str, Callable[[Any], None]] = {
         lose_the_token_of_a_commit,
     )
 }
+
+WIPE_MUTANTS: dict[str, Callable[[Any], None]] = {
+    "trust_empty_storage": lambda patch: patch.setattr(joining, "may_bootstrap", lambda *_: True),
+    "vote_before_catching_up": lambda patch: patch.setattr(joining, "has_caught_up", lambda *_: True),
+    "follow_an_unconfirmed_leader": lambda patch: patch.setattr(joining, "knows_current_term", lambda *_: True),
+}
+"""Bugs that only show when disks are wiped."""
 
 ENOUGH = 300
 """Within so many seeds every planted bug shows."""

@@ -8,11 +8,11 @@ import pytest
 
 from flurm.simulation import raft_world
 from flurm.simulation.__main__ import main
-from flurm.simulation.faults import Fault, FaultKind, Plan, plan_of
+from flurm.simulation.faults import Fault, FaultKind, Plan, plan_of, with_disk_wipes
 from flurm.simulation.network import Network
 from flurm.simulation.recording import Recorder
 from flurm.simulation.shrink import shrink
-from tests.simulation.mutants import ENOUGH, MUTANTS
+from tests.simulation.mutants import ENOUGH, MUTANTS, WIPE_MUTANTS
 from tests.thorough import THOROUGH, thorough_only
 
 SEEDS = int(os.environ.get("FLURM_SIM_SEEDS", "100"))
@@ -31,6 +31,18 @@ def test_whatever_goes_wrong_nothing_that_was_agreed_on_is_lost_and_the_cluster_
 def test_a_planted_bug_is_found(mutant, monkeypatch):
     MUTANTS[mutant](monkeypatch)
     assert any(raft_world.run(plan_of(seed)).problem for seed in range(ENOUGH))
+
+
+def test_wiped_disks_lose_no_committed_entry_and_their_members_vote_again():
+    outcomes = [raft_world.run(with_disk_wipes(plan_of(seed))) for seed in range(SEEDS if THOROUGH else 25)]
+    assert [(outcome.seed, outcome.problem) for outcome in outcomes if outcome.problem] == []
+    assert sum(outcome.wipes for outcome in outcomes) > 20
+
+
+@pytest.mark.parametrize("mutant", WIPE_MUTANTS if THOROUGH else ["trust_empty_storage"])
+def test_disk_wipes_expose_a_planted_bug(mutant, monkeypatch):
+    WIPE_MUTANTS[mutant](monkeypatch)
+    assert any(raft_world.run(with_disk_wipes(plan_of(seed))).problem for seed in range(ENOUGH))
 
 
 def test_the_same_seed_gives_the_same_run_step_by_step():
