@@ -5,7 +5,8 @@ Casts    Carry(LaunchBatch | TerminateJob | SignalJob | PingNodes | AskAgain ...
          Reconfigured from the application
          NodeRequest(RegisterNode | UpdateNode | CreateNodes | DeleteNodes) from the job manager, answered when it
          is committed
-Infos    Sent(...) from the agents; its own timers
+         ProbeNodes from the leader, which wants to know which nodes answer this controller
+Infos    Sent(...) from the agents; ProbeResult from each peer that was asked; its own timers
 Effects  RPCs to node daemons, by a bounded pool of agents; commands to consensus
 Errors   a node that does not answer is a fact, not an error; an exception is a bug and crashes the process. What a new
          process would die of again is left out (`Failures`)
@@ -26,7 +27,7 @@ from actors.backlog import keeps_up
 from actors.environment import ControllerEnvironment
 from actors.failures import Failures
 from actors.names import CONSENSUS
-from actors.net import agent
+from actors.net import agent, node_probes
 from actors.net.agents import Agents
 from actors.net.blob_exchange import mend
 from actors.net.doubts import Doubts, doubt_about_plugin, sparing
@@ -46,6 +47,7 @@ from flurm.core.effects import (
     TerminateJob,
 )
 from flurm.core.nodes import dynamic, equipment
+from flurm.core.nodes.reachability import Survey
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import Node
@@ -123,6 +125,7 @@ class State(msgspec.Struct):
     held: dict[str, Held] = msgspec.field(default_factory=dict)
     taken: set[agent.Task] = msgspec.field(default_factory=set)
     """Launches that nodes have taken within LAUNCHED_S."""
+    peer_check: node_probes.PeerCheck = msgspec.field(default_factory=node_probes.PeerCheck)
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -146,6 +149,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Take up what the state says is still to be done, and ask all nodes what they have."""
         cluster = self._cluster()
         state.silences = Silences()  # another controller has watched the nodes until now
+        state.peer_check.survey = None
         state.signals, state.doubts = SignalLines(), Doubts()
         effects: tuple[Effect, ...] = ()
         with self._failures.of("what is still to be done"):
@@ -173,6 +177,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._carry(effects, state)
             case m.TookCharge():
                 self._recover(state)
+            case node_probes.ProbeNodes():
+                node_probes.ping_nodes(message, self._cluster(), state.agents)
             case m.Reconfigured():
                 self._tell_of_new_configuration(state)
                 self._hasten("heartbeat", self._heartbeat_s(), state)
@@ -193,6 +199,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case agent.Sent():
                 with self._failures.of("answers of nodes"):
                     self._sent(message, state)
+            case node_probes.ProbeResult():
+                with self._failures.of("heartbeats of nodes"):
+                    self._mark_down(state.peer_check.record(self.system, message, state.silences.by_node), state)
             case AskAgain(name):
                 state.in_doubt.discard(name)
                 self._send(agent.Task(agent.Kind.REGISTER, name), state)
@@ -211,6 +220,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case "heartbeat":
                 self._arm("heartbeat", self._heartbeat_s(), state)
                 self._forget_deleted_nodes()
+                state.peer_check.heartbeat(self.system)
                 self._beat(state)
             case "health":
                 tick_s = HEALTH_TICK_S
@@ -417,9 +427,29 @@ class NodeManager(GenServer[ControllerEnvironment]):
         if node is None or node.state is NodeState.DOWN:
             return
         down = silence.heartbeats >= self.system.env.config.beats_until_down
+        if down and (peers := node_probes.other_voters(self.system.env)):
+            self._consult_peers(peers, state)
+            down = False
         if (down or not silence.marked) and keeps_up(self.system, CONSENSUS):  # else at the next heartbeat
             silence.marked = True
             self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=down)))
+
+    def _consult_peers(self, peers: list[str], state: State) -> None:
+        if not state.peer_check.is_idle(self.monotonic_s()):
+            return
+        cluster, unanswered = self._cluster(), state.silences.by_node
+        nodes = (cluster.nodes[name] for name in cluster.node_order)
+        names = [node.name for node in nodes if _is_watched(node) and node.state is not NodeState.DOWN]
+        silent = tuple(name for name in names if name in unanswered and unanswered[name].questions)
+        responsive = tuple(name for name in names if name not in unanswered)
+        state.peer_check.start(self.system, Survey(silent, responsive), peers)
+
+    def _mark_down(self, silent: list[str], state: State) -> None:
+        """Mark those of the silent nodes down that have missed enough heartbeats."""
+        limit = self.system.env.config.beats_until_down
+        for name in silent:
+            if state.silences.by_node[name].heartbeats >= limit and keeps_up(self.system, CONSENSUS):
+                self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=True)))
 
     def _forget_deleted_nodes(self) -> None:
         """In a cloud no name comes twice."""

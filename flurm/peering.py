@@ -14,7 +14,16 @@ import structlog
 from actors.accounting import embedded
 from actors.environment import ControllerSystem
 from actors.names import CONSENSUS
-from actors.net import blob_exchange, configurations, foreign_log, forwarding, introductions, members, proposals
+from actors.net import (
+    blob_exchange,
+    configurations,
+    foreign_log,
+    forwarding,
+    introductions,
+    members,
+    node_probes,
+    proposals,
+)
 from actors.net.configurations import Configurations
 from actors.net.forwarding import ForwardedConnection
 from actors.net.founding import Founding
@@ -129,6 +138,8 @@ class Peering:
                 foreign_log.relay(self.peers, payload, answer)
             case members.CALL:
                 Members(self._system).serve(payload, answer)
+            case node_probes.CALL:
+                node_probes.serve(self._system, payload, answer)
             case proposals.CALL:
                 proposals.serve(self._system, payload, answer)
             case _ if kind in configurations.CALLS:

@@ -334,6 +334,12 @@ def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundi
     return Sent(task, attempt, reached=True, done=True, load=load)
 
 
+def _probe(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
+    """Ping a node for the leader. Asking it to register would make the leader believe that it had answered."""
+    yield from _order(node, MessageType.REQUEST_PING, None, env)
+    return Sent(task, attempt, reached=True, done=True)
+
+
 def _is_inherited(cluster: Cluster, node: Node, env: Surroundings) -> bool:
     """Whether its daemon is from before an import, and has not told this controller what it runs."""
     is_older = node.facts is not None and node.facts.daemon_start_s <= cluster.imported_s
@@ -453,6 +459,7 @@ _DO = {
     Kind.TELL_PARENT: _tell_parent,
     Kind.NOTIFY: _notify,
     Kind.PING: _ping,
+    Kind.PROBE: _probe,
     Kind.REGISTER: _register,
     Kind.RECONFIGURE: _reconfigure,
     Kind.REBOOT: _reboot,

@@ -50,6 +50,7 @@ class Kind(enum.Enum):
     TELL_PARENT = "tell parent"
     NOTIFY = "notify"
     PING = "ping"
+    PROBE = "probe"
     REGISTER = "register"
     RECONFIGURE = "reconfigure"
     REBOOT = "reboot"

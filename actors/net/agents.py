@@ -30,7 +30,7 @@ AGENTS, ROUTINE_AGENTS = 16, 2
 """Threads. The first ones also look for files of users and read scripts from the disk, which may take its time."""
 ROUTINE = frozenset({
     Kind.PING, Kind.REGISTER, Kind.RECONFIGURE, Kind.HEALTH, Kind.LOOK_FOR_SUBMITTER, Kind.ROLL_CALL,
-    Kind.ROLL_CALL_AFTER_GAP,
+    Kind.ROLL_CALL_AFTER_GAP, Kind.PROBE,
 })  # fmt: skip
 """What all nodes are asked at once; a job's beginning and end do not wait for it."""
 WITH_CREDENTIALS = frozenset({Kind.PROLOG, Kind.LAUNCH, Kind.LAUNCH_STEP, Kind.TERMINATE})

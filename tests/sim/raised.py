@@ -20,12 +20,14 @@ import pytest
 from actors import messages as m
 from actors.net import agent
 from actors.net.introductions import Introduction
+from actors.net.node_probes import ProbeNodes, ProbeResult
 from actors.node_manager import Calm, Held, Retry
 from actors.programs.runner import KeeperGone
 from actors.protocol_decoder import Crashed
 from actors.tracer import Recent
 from flurm.core import commands as c
 from flurm.core.effects import AskAgain
+from flurm.core.nodes.reachability import Survey
 from flurm.core.records.nodes import NodeFacts, Partition
 from flurm.core.records.steps import NO_STEPS
 from flurm.otp import OtpError, ResponseDown
@@ -76,6 +78,8 @@ SAID = (
     ("info", "flurm_job_manager", KeeperGone(0)),
     ("call", "flurm_node_manager", "status"),
     ("cast", "flurm_node_manager", m.Reconfigured()),
+    ("cast", "flurm_node_manager", ProbeNodes(frozenset({"n1"}), lambda _: None)),
+    ("info", "flurm_node_manager", ProbeResult(Survey(("n1",), ()), "c2", None)),
     ("info", "flurm_node_manager", AskAgain("n1", 1)),
     ("info", "flurm_node_manager", Calm(1, NO_STEPS)),
     ("info", "flurm_node_manager", Held(c.RegisterNode("n1", NodeFacts(cpus=1, real_memory_mib=1), now_s=0), None)),

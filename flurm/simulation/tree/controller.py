@@ -16,7 +16,7 @@ import msgspec
 
 from actors.environment import ControllerEnvironment
 from actors.names import CONSENSUS
-from actors.net import agent, blob_exchange, forwarding
+from actors.net import agent, blob_exchange, forwarding, node_probes
 from actors.net.asking_managers import Asking
 from actors.net.serving import Service
 from actors.published import Published
@@ -247,6 +247,9 @@ class Controller:
             answer: Any = PeerAnswer(exchange)
             exchange_here: Any = self.system.env.blob_exchange
             self.system.beside(lambda: exchange_here.give_now(payload, answer))
+            return True
+        if kind == node_probes.CALL:
+            node_probes.serve(self.system, payload, exchange.reply)
             return True
         if kind == forwarding.STILL_THERE:
             exchange.reply(forwarding.still_there(self.system.env.published))
