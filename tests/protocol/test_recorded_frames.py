@@ -150,7 +150,7 @@ def test_a_recorded_token_proves_who_sent_its_frame(recording):
         if frame.auth is None:
             continue
         claims = token_claims(frame.auth.token, frozenset(("auth", "sack")))
-        authority = Authority(TokenSigner(TOKEN_KEY, 0, 0, "cluster1", "ctl1"))
+        authority = Authority(TokenSigner(TOKEN_KEY, 0, 0, "cluster1", "ctl1"), reader_uids=(claims.ruid,))
         assert authority.identify(frame, claims.iat) == Identity(claims.uid, claims.gid)
         assert (claims.cluster, claims.exp - claims.iat) == ("cluster1", 60)
         assert make_token(TOKEN_KEY, claims) == frame.auth.token
