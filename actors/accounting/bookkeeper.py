@@ -58,9 +58,9 @@ class Bookkeeper(GenServer[AccountingEnvironment]):
         if failure is not None:
             self.system.env.failures.tell("accounting", failure)
         if failure is not None and failure != before:
-            log.error("reports wait", reason=failure)
+            log.error("accounting storage unavailable; queueing records", reason=failure)
         elif failure != before:
-            log.info("reports are taken again")
+            log.info("accounting storage is available again")
 
     def format_status(self, state: Worked) -> Any:
         keeper = self.system.env.accounts

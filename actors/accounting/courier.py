@@ -21,9 +21,8 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from actors.accounting.embedded import UNSENT, Embedded
-from actors.net.peers import PeerError
-from flurm.accounting import reports
+from actors.accounting.embedded import Embedded
+from flurm.accounting import gaps, reports
 from flurm.accounting.chronicle import census, census_of_jobs, texts_of
 from flurm.accounting.chronicle.nodes import absences, resources
 from flurm.accounting.errors import Away
@@ -55,7 +54,6 @@ if TYPE_CHECKING:
 __all__ = ["Courier"]
 
 AT_ONCE = 500
-ASK_S = 10.0
 COPY_S = 60.0
 """The daemon says when its registry changes; that may get lost."""
 NEW_USERS_S = 1.0
@@ -92,7 +90,6 @@ class Courier(Embedded):
 
     def __init__(self, system: SystemPort[Any]) -> None:
         super().__init__(system)
-        self.books.bring = lambda database, after, upto: None
         self._to_send = Outbox(self.books.directory / "unsent", self.own_cluster)
         self.outboxes = (self.books.outbox, self._to_send)
         self._connection: Connection | None = None
@@ -107,6 +104,7 @@ class Courier(Embedded):
         """The entry and the time of a registration, until the daemon has been brought up to date."""
         if self._restored_s is not None:
             self._last_before = self._to_send.close()
+            self._to_send.reset_delivered_index()
         elif self._lacks_a_log():  # what waits here is the others' to report, or undone
             self._forget_upto(self._to_send.close(), lambda told: None)
             (self.books.directory / _RESTORE).unlink(missing_ok=True)
@@ -180,6 +178,10 @@ class Courier(Embedded):
             self._tell_of_absences(self._connection, *self._resized)
         return self._to_send.waiting > 1
 
+    def _bring(self, database: Database, after: int, upto: int) -> None:
+        """Fill a gap in the audit trail. The current state is no substitute for lost audit records."""
+        self._recovery.fill_gap(database, after, upto, resynchronize=lambda database: None)
+
     def _take_census(self, database: Database) -> None:
         self._note_restore()  # while the books still say that there was one
         super()._take_census(database)
@@ -244,6 +246,7 @@ class Courier(Embedded):
             for number, stretch in old.items():
                 send([each for _, _, told in stretch.entries for each in told])
                 self._to_send.taken(number)
+        self._to_send.reset_delivered_index()
 
     def _tell_of_absences(self, connection: Connection, index: int, resized_s: int) -> None:
         """slurmdbd takes all nodes to be back when the cluster's resources change. What it has heard since stays."""
@@ -278,18 +281,18 @@ class Courier(Embedded):
         return True
 
     def _missed(self, after: int, upto: int) -> Stretch:
-        lots = []
-        for member in self._others():
-            with contextlib.suppress(PeerError):
-                answer = self._env.peers.call(member, UNSENT, msgspec.msgpack.encode((after, upto)), ASK_S)
-                lots.append(msgspec.msgpack.decode(answer, type=list[tuple[int, bytes]]))
-        if self._others() and not lots:
-            raise Away("no other controller says what is still to be reported")
-        lot = min(filter(None, lots), default=[])
-        return Stretch("", after, lot[-1][0] if lot else upto, [(at, 0, reports.decode(told)) for at, told in lot])
+        step = self._recovery.next_step(self._to_send, after, upto)
+        if isinstance(step, gaps.Lost):
+            log.info("no controller has accounting records for these log entries", after=after, upto=step.upto)
+        return step if isinstance(step, Stretch) else Stretch(self.own_cluster, after, step.upto)
 
     def _unsent(self, payload: bytes) -> bytes:
-        return msgspec.msgpack.encode(self._to_send.between(*msgspec.msgpack.decode(payload, type=tuple[int, int])))
+        """Answer a leader of an older release with the first queued records in a range of log entries."""
+        after, upto = msgspec.msgpack.decode(payload, type=tuple[int, int])
+        while (batch := self._to_send.first_within(after, upto)) and not batch.entries:
+            after = batch.upto
+        entries = batch.entries if batch else []
+        return msgspec.msgpack.encode([(index, reports.encode(records)) for index, _, records in entries])
 
     def _is_delivered(self, stretch: Stretch) -> bool:
         known = self._env.published.cluster.reported_index

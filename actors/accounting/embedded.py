@@ -1,7 +1,7 @@
 """The controllers keep their cluster's accounts: the registry in the replicated state, the history each for itself.
 
-A controller that goes on from another's snapshot has missed a part of the log. It copies the rows that were written
-meanwhile from one that has them; what it has to report since then waits, and is taken on top of these.
+`recovery` fills gaps in the history from other controllers, and `query_failover` has them answer queries while the
+local store cannot.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Sequence
+from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,19 +17,22 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import structlog
 
+from actors.accounting import query_failover, recovery
 from actors.net import proposals
 from actors.net.peers import Answer, PeerError
 from flurm.accounting import chronicle, reports
 from flurm.accounting.books import Books
 from flurm.accounting.errors import Away
 from flurm.accounting.keeper import Keeper
+from flurm.accounting.registry.draft import Draft
 from flurm.config import Config
 from flurm.core import commands
 from flurm.core.effects import Done
 from flurm.core.records.case import lowered
 from flurm.core.records.registry import Registry, Row
+from flurm.os_errors import in_words
 from flurm.otp import SystemPort
-from flurm.threads import helper
+from flurm.threads import begun, helper
 from protocol.auth import CredentialError
 from protocol.errors import DecodeError
 from protocol.frame import decode_frame
@@ -36,11 +40,13 @@ from protocol.frame import decode_frame
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["CALLS", "UNSENT", "Embedded"]
+__all__ = ["CALLS", "Embedded"]
 
-COPY, SPEND, UNSENT = CALLS = "history", "opening", "unsent"
+SPEND = "opening"
+CALLS = (SPEND, *recovery.CALLS, *query_failover.CALLS)
 """The kinds of its calls on the peers' wire."""
-TRY_S, COPY_S, POLL_S = 3.0, 60.0, 0.01
+TRY_S, POLL_S = 3.0, 0.01
+MAINTENANCE_WAIT_S = 1.0
 
 log = structlog.get_logger(__name__)
 
@@ -55,6 +61,9 @@ class Embedded(Keeper):
         self._system, self._env = system, system.env
         self.own_cluster = lowered(self.config.cluster_name)
         super().__init__(Books(Path(self.config.state_dir), self.config.accounting_url, self.own_cluster))
+        self._recovery = recovery.Recovery(self, self._env, self._others)
+        self._failover = query_failover.QueryFailover(self, self._env, self._others)
+        self._maintenance: Future[bool] | None = None
         self.books.bring, self.books.check = self._bring, self._end_undone_runs
         if self.books.is_restored and self._env.store.snapshot is not None:
             self._restored_s = int(time.time()) - 1
@@ -116,9 +125,38 @@ class Embedded(Keeper):
         return b""
 
     def go_on(self) -> bool:
+        self._failover.expire_results()
         if self.leads or (self.has_copies and self._env.listener.is_open):  # then it has the cluster's present state
             self.books.settle_restore(self._take_census)
         return super().go_on()
+
+    def _maintain_store(self) -> bool:
+        """Maintain the store in a helper thread, so that a frozen store is reported and delays no other work."""
+        maintain = super()._maintain_store
+
+        def work() -> bool:
+            with self._env.failures.watching("accounting history", "its database", lambda: self.books.long_work):
+                return maintain()
+
+        running = self._maintenance = self._maintenance or begun("writes the history", work)
+        if wait([running], MAINTENANCE_WAIT_S).done:
+            self._maintenance = None
+            return running.result()
+        if (fault := self.books.fault) and fault != self.books.long_work:
+            raise Away(fault)
+        return True
+
+    def query(self, name: str, argument: Any, draft: Draft) -> Any:
+        run = self._failover.query if self._others() else self.query_locally
+        return run(name, argument, draft)
+
+    def repair_history(self) -> None:
+        """Start replacing the local SQLite store with a copy of another controller's. Raises Away or StorageError."""
+        if not self.has_copies:
+            raise Away("no other controller keeps a copy of this history; restore it from a backup")
+        if not any(map(self._recovery.has_complete_copy, self._others())):
+            raise Away("no other controller with a healthy history is reachable; nothing was changed")
+        self.books.request_rebuild()
 
     def _end_undone_runs(self) -> None:
         """Jobs that waited in the backup may start sooner than the census is taken, and would overwrite their runs."""
@@ -131,20 +169,7 @@ class Embedded(Keeper):
         end_runs(self.books.database(), self.own_cluster, waited, at_s)
 
     def _bring(self, database: Database, after: int, upto: int) -> None:
-        silent = []
-        for member in self._others() if self.has_copies else ():
-            try:
-                if self._copy(database, member, after, upto):
-                    log.info("history copied", controller=member, after=after)
-                    return
-            except PeerError:
-                silent.append(member)
-        if silent:
-            raise Away(f"a part of it is still to be copied from {' or '.join(silent)}")
-        if self._others() and not self.has_copies and not self.leads:
-            raise Away("the other controllers have yet to write what this one has missed")
-        log.warning("nobody has a part of the log: the history goes on with the jobs that there are", after=after)
-        self._take_census(database)
+        self._recovery.fill_gap(database, after, upto, self._take_census)
 
     def _take_census(self, database: Database) -> None:
         from flurm.accounting.history.taking import take_census
@@ -157,38 +182,29 @@ class Embedded(Keeper):
         ]
         take_census(database, self.own_cluster, told, list(cluster.jobs), now_s)
 
-    def _copy(self, database: Database, member: str, after: int, upto: int) -> bool:
-        """False where that member misses something itself. Raises PeerError."""
-        from flurm.accounting.history.pages import Bookmark, Page, behind, load
-
-        mark: Bookmark | None = behind(database, after, int(time.time()))
-        while mark is not None:
-            if not (answer := self._env.peers.call(member, COPY, msgspec.msgpack.encode((upto, mark)), COPY_S)):
-                return False
-            page, mark = msgspec.msgpack.decode(answer, type=tuple[Page, Bookmark | None])
-            load(database, page)
-        return True
-
-    def _page(self, payload: bytes) -> bytes:
-        from flurm.accounting.history.pages import Bookmark, following
-
-        upto, mark = msgspec.msgpack.decode(payload, type=tuple[int, Bookmark])
-        if self._env.published.cluster_index < upto:
-            raise Away("this controller is behind")
-        return b"" if self.books.has_gap else msgspec.msgpack.encode(following(self.books.current(), mark))
-
     def _unsent(self, payload: bytes) -> bytes:
         raise Away("this controller reports to no daemon")
 
     def serve(self, kind: str, payload: bytes, answer: Answer) -> None:
         """Another controller asks; it is answered from a thread that may wait."""
 
-        served = {COPY: self._page, SPEND: self._spend, UNSENT: self._unsent}
+        served = {
+            SPEND: self._spend,
+            recovery.COPY: self._recovery.serve_copy,
+            recovery.COPY_PARTIAL: self._recovery.serve_partial_copy,
+            recovery.INVENTORY: self._recovery.serve_inventory,
+            recovery.UNSENT: self._unsent,
+            query_failover.START: self._failover.serve_start,
+            query_failover.FETCH: self._failover.serve_fetch,
+        }
 
         def work() -> None:
             try:
                 answer(served[kind](payload))
             except (Away, OSError, msgspec.DecodeError) as error:
                 answer.fail(str(error))
+            except Exception as error:
+                log.exception("unexpected error in an accounting call from another controller", kind=kind)
+                answer.fail(in_words(error))
 
         helper("keeps accounts for another controller", work).start()

@@ -104,14 +104,14 @@ class Desk:
             jobs_in=self._jobs_in,
         )
 
-    def _jobs_in(self, qos_ids: Sequence[int]) -> list[int]:
-        from flurm.accounting.history.jobs import active_in
+    def query(self, name: str, argument: Any = None) -> Any:
+        """Run one of the history queries of `flurm.accounting.queries` for this client."""
+        return self.keeper.query(name, argument, self.draft)
 
-        with self.keeper.books.current().reading() as connection:
-            return active_in(connection, qos_ids)
+    def _jobs_in(self, qos_ids: Sequence[int]) -> list[int]:
+        return [job.id for job in self.query("active jobs") if job.qos_id in qos_ids]
 
     def _jobs_of(self, associations: Sequence[Association]) -> list[tuple[int, Association]]:
-        from flurm.accounting.history.jobs import active
-
-        with self.keeper.books.current().reading() as connection:
-            return active(connection, associations)
+        by_id = {(each.cluster, each.id): each for each in associations}
+        keys = ((job.id, (job.cluster, job.association_id)) for job in self.query("active jobs"))
+        return [(job_id, by_id[key]) for job_id, key in keys if key in by_id]

@@ -1,5 +1,10 @@
 """What goes wrong around accounting; what a client does wrong is `flurm.net.persistent.TurnedDown`."""
 
+REPAIR_ADVICE = (
+    "With several controllers, run `flurm storage repair-history` on this one. Otherwise stop the daemon and "
+    "move it away with its -wal and -shm files; only a backup then has the older history."
+)
+
 
 class Away(Exception):
     """The database cannot be used now; the text says why."""

@@ -7,11 +7,16 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import structlog
 
 from flurm.accounting.books import Books
 from flurm.accounting.errors import Away
 from flurm.accounting.outbox import Outbox
+from flurm.accounting.registry.draft import Draft
 from flurm.accounting.reports import Report
 from flurm.accounting.uids import Uids
 from flurm.config import Config
@@ -24,6 +29,8 @@ from protocol.persist import Form
 __all__ = ["Keeper"]
 
 TIDY_S = 60.0
+
+log = structlog.get_logger(__name__)
 
 
 class Keeper(ABC):
@@ -46,6 +53,7 @@ class Keeper(ABC):
         self.requests: Counter[tuple[int, int]] = Counter()
         self.requests_us: Counter[tuple[int, int]] = Counter()
         """By message number and uid."""
+        self.forwarded_queries = 0
         self.counted_since_s = int(time.time())
         self._tidy_at_s = time.monotonic() + TIDY_S
         self._uids = Uids()
@@ -80,6 +88,30 @@ class Keeper(ABC):
         """What an entry of the controller's log reports; this waits for nothing."""
         self.books.outbox.add(index, time_s, told)
 
+    def discard_divergent_history(self, index: int) -> None:
+        """Drop the history up to the applied `index`, because it was derived from a divergent state.
+
+        Call this before applying further entries. The history is then fetched from other controllers in the background.
+        """
+        steps: list[Callable[[], None]] = [partial(outbox.discard, index) for outbox in self.outboxes]
+        for step in (*steps, self.books.request_rebuild):
+            try:
+                step()
+            except (OSError, StorageError) as error:  # each step has taken effect in memory
+                log.error("cannot record on disk that the accounting history is divergent", reason=str(error))
+
+    def query(self, name: str, argument: Any, draft: Draft) -> Any:
+        """Run one of the history queries of `flurm.accounting.queries` on a store that works."""
+        return self.query_locally(name, argument, draft)
+
+    def query_locally(self, name: str, argument: Any, draft: Draft) -> Any:
+        """Run a history query on this daemon's own store."""
+        from flurm.accounting.queries import QUERIES
+
+        query = QUERIES[name]
+        with (self.books.at_hand() if query.allows_stale else self.books.current()).reading() as connection:
+            return query.run(argument, draft, connection)
+
     def has_let_in(self, opening: bytes) -> None:
         """A client has opened a connection with this frame."""
 
@@ -100,11 +132,17 @@ class Keeper(ABC):
     def go_on(self) -> bool:
         """Do some of what is due; True where there is more. A controller that is soon gone again, as in somebody's
         tests, and is asked nothing, never pays for a database."""
+        try:
+            return self._maintain_store()
+        finally:  # users need their uids even while the store fails
+            self._look_up_users()
+
+    def _maintain_store(self) -> bool:
         books, is_due = self.books, time.monotonic() >= self._tidy_at_s
-        if books.outbox.waiting > (0 if books.is_open or books.url or is_due else 2):
+        if books.outbox.waiting > (0 if books.is_open or books.url or books.is_rebuilding or is_due else 2):
             books.outbox.close()
             books.take()
-        self._look_up_users()
+        books.probe()
         if is_due and not self._tidy():
             self._tidy_at_s = time.monotonic() + TIDY_S
         return is_due or books.outbox.waiting > 2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 import zlib
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,12 +13,14 @@ import structlog
 
 from flurm.accounting import reports
 from flurm.accounting.reports import Report
+from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, remove_leftovers, write_atomically
 
-__all__ = ["LOT", "Outbox", "Stretch"]
+__all__ = ["DECODE_ERRORS", "LOT", "Outbox", "Stretch"]
 
 LOT = 2000
 """About so many reports go into a file, or a transaction."""
+DECODE_ERRORS = (zlib.error, msgspec.DecodeError, KeyError)
 _files = msgspec.msgpack.Decoder(tuple[str, int, int, list[tuple[int, int, bytes]]])
 
 log = structlog.get_logger(__name__)
@@ -33,6 +36,26 @@ class Stretch(msgspec.Struct):
     entries: list[tuple[int, int, Sequence[Report]]] = []
     size: int = 0
 
+    def encode(self, max_bytes: int | None = None) -> bytes:
+        """Serialize this batch, or its first entries up to about `max_bytes`, but at least one."""
+        entries: list[tuple[int, int, bytes]] = []
+        upto, total = self.upto, 0
+        for index, time_s, records in self.entries:
+            data = reports.encode(records)
+            total += len(data)
+            if entries and max_bytes is not None and total > max_bytes:
+                upto = index - 1
+                break
+            entries.append((index, time_s, data))
+        return msgspec.msgpack.encode((self.cluster, self.after, upto, entries))
+
+    @classmethod
+    def decode(cls, content: bytes) -> Stretch:
+        """Deserialize a batch. Raises one of DECODE_ERRORS."""
+        cluster, after, upto, written = _files.decode(content)
+        entries = [(index, time_s, reports.decode(data)) for index, time_s, data in written]
+        return cls(cluster, after, upto, [*entries], sum(len(records) for *_, records in entries))
+
 
 class Outbox:
     """For many threads; who adds to it never waits for the disk. Stretches are numbered, and taken by one at a time."""
@@ -45,13 +68,20 @@ class Outbox:
         """None: it is in its file."""
         self._sizes: dict[int, int] = {}
         """Of those that this process has made or read."""
+        self._ranges: dict[int, tuple[int, int]] = {}
+        """The log indexes `(after, upto)` of the same batches."""
+        self._needs_gap_check = False
+        self.name = directory.name
+        self._delivered_file = directory.with_suffix(".delivered")
+        self.delivered_index = self._saved_index = self._read_delivered_index()
+        """The last log index of the batch that was delivered most recently."""
         self._last = max(numbers, default=0)
         self._guard, self._files = threading.RLock(), threading.Lock()
 
     @property
     def waiting(self) -> int:
         """Stretches that are not taken."""
-        return len(self._closed) + bool(self._open.size)
+        return len(self._closed) + bool(self._open.size or self._needs_gap_check)
 
     @property
     def backlog(self) -> int:
@@ -65,6 +95,21 @@ class Outbox:
             if index > self._open.upto:
                 self.close()
                 self._open.after = self._open.upto = index
+                self.request_gap_check()
+
+    def request_gap_check(self) -> None:
+        """Queue the open batch even if it stays empty, so that its consumer notices a gap on an idle cluster too."""
+        with self._guard:
+            self._needs_gap_check = True
+
+    def discard(self, index: int) -> None:
+        """Drop all records, set their files aside, and continue after `index`, which may be lower. Raises OSError."""
+        with self._files, self._guard:
+            self._closed, self._sizes, self._ranges = {}, {}, {}
+            self._open = Stretch(self._open.cluster, index, index)
+            self.request_gap_check()
+            if any(self._directory.glob("*")):
+                self._directory.rename(self._directory.with_suffix(f".replaced-{time.time_ns()}"))
 
     def add(self, index: int, time_s: int, told: Sequence[Report]) -> None:
         """What an entry of the log reports, unless it has been here before."""
@@ -86,7 +131,8 @@ class Outbox:
     def close(self) -> int:
         """End the stretch that is being added to; returns the number of the last one."""
         with self._guard:
-            if self._open.upto > self._open.after:
+            if self._open.upto > self._open.after or self._needs_gap_check:
+                self._needs_gap_check = False
                 self._enter(self._open, self._open.size)
                 self._open = Stretch(self._open.cluster, self._open.upto, self._open.upto)
             return self._last
@@ -95,6 +141,8 @@ class Outbox:
         with self._guard:
             self._last += 1
             self._sizes[self._last] = size
+            if stretch is not None:
+                self._ranges[self._last] = stretch.after, stretch.upto
             self._closed[self._last] = stretch
 
     def save(self, index: int = 0) -> None:
@@ -106,6 +154,7 @@ class Outbox:
                 if stretch is not None:
                     self._write(number, stretch)
                     self._closed[number] = None
+            self._save_delivered_index()
 
     def oldest(self) -> dict[int, Stretch]:
         """A lot of closed stretches, by number. Raises OSError."""
@@ -117,37 +166,70 @@ class Outbox:
                 break
         return found
 
-    def between(self, after: int, upto: int) -> list[tuple[int, bytes]]:
-        """The first lot of what waits behind one entry up to another: by index, and encoded. Raises OSError."""
+    def first_within(self, after: int, upto: int) -> Stretch | None:
+        """Return the earliest queued batch that overlaps the entries `(after, upto]`, cut to them. Raises OSError."""
         self.close()
-        for number, held in self._closed.copy().items():
-            entries = (held or self._read(number)).entries
-            if found := [(index, reports.encode(told)) for index, _, told in entries if after < index <= upto]:
-                return found
-        return []
+        with self._files:
+            queued, overlaps = self._closed.copy(), []
+            for number in queued:
+                if number not in self._ranges:
+                    self._read(number)
+                start, end = self._ranges[number]
+                if max(start, after) < min(end, upto):
+                    overlaps.append((max(start, after), min(end, upto), number))
+            for start, end, number in sorted(overlaps):
+                batch = queued[number] or self._read(number)
+                if batch.upto:  # otherwise its file was damaged
+                    entries = [entry for entry in batch.entries if start < entry[0] <= end]
+                    return Stretch(batch.cluster, start, end, entries, sum(len(entry[2]) for entry in entries))
+        return None
 
     def taken(self, number: int) -> None:
         """Forget a stretch. Raises OSError."""
         with self._files:
+            if number not in self._closed:  # it was discarded during its delivery
+                return
+            self.delivered_index = self._ranges.pop(number, (0, 0))[1] or self.delivered_index
             if self._closed[number] is None:
+                self._save_delivered_index()
                 (self._directory / str(number)).unlink(missing_ok=True)
             del self._closed[number]
             self._sizes.pop(number, None)
 
+    def reset_delivered_index(self) -> None:
+        """Forget the index, because it refers to a log that has been replaced. Raises OSError."""
+        with self._files:
+            self.delivered_index = self._saved_index = 0
+            self._delivered_file.unlink(missing_ok=True)
+
+    def _read_delivered_index(self) -> int:
+        try:
+            return int(zlib.decompress(self._delivered_file.read_bytes()))
+        except (OSError, zlib.error, ValueError):
+            return 0  # an index that is too low only means that more members must be asked about a gap
+
+    def _save_delivered_index(self) -> None:
+        if self.delivered_index == self._saved_index:
+            return
+        try:
+            make_directory(self._delivered_file.parent)
+            write_atomically(self._delivered_file, [zlib.compress(b"%d" % self.delivered_index)])  # for the checksum
+            self._saved_index = self.delivered_index
+        except StorageError as error:  # a full disk must not keep the queue from draining
+            log.warning("cannot save the position of the accounting queue", reason=str(error))
+
     def _write(self, number: int, stretch: Stretch) -> None:
-        entries = [(index, time_s, reports.encode(told)) for index, time_s, told in stretch.entries]
-        content = msgspec.msgpack.encode((stretch.cluster, stretch.after, stretch.upto, entries))
-        write_atomically(make_directory(self._directory) / str(number), [zlib.compress(content, 1)])
+        write_atomically(make_directory(self._directory) / str(number), [zlib.compress(stretch.encode(), 1)])
 
     def _read(self, number: int) -> Stretch:
-        file = self._directory / str(number)
+        file, stretch = self._directory / str(number), Stretch(self._open.cluster)
         try:
-            cluster, after, upto, written = _files.decode(zlib.decompress(file.read_bytes()))
-            entries = [(index, time_s, reports.decode(data)) for index, time_s, data in written]
-            return Stretch(cluster, after, upto, [*entries], sum(len(told) for *_, told in entries))
-        except (zlib.error, msgspec.DecodeError, KeyError) as error:
+            stretch = Stretch.decode(zlib.decompress(file.read_bytes()))
+        except DECODE_ERRORS as error:
+            self.request_gap_check()
             aside = file.replace(file.with_name(f"{number}-{file.stat().st_mtime_ns}.damaged"))
             log.error("reports cannot be read, and are put aside", file=str(aside), reason=str(error))
         except FileNotFoundError:
             log.error("reports are gone", file=str(file))
-        return Stretch(self._open.cluster)
+        self._ranges[number] = stretch.after, stretch.upto
+        return stretch

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from flurm.accounting import controllers, housekeeping
 from flurm.accounting.desk import Desk
 from flurm.accounting.errors import Away
-from flurm.accounting.history import jobs, listings, usage
 from flurm.accounting.registry import (
     accounts,
     associations,
@@ -29,7 +28,7 @@ from flurm.accounting.registry.shown import Shown
 from flurm.core.outcome import AdminLevel
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
-from protocol.codec import message_name, pack
+from protocol.codec import message_name
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -39,7 +38,6 @@ from protocol.versions import Version
 
 __all__ = ["REQUESTS", "Who", "answer"]
 
-MOST_ANSWER = 512 << 20
 Function = Callable[[Any, Desk], Any]
 
 
@@ -67,45 +65,25 @@ def _registry(function: Callable[[Any, Draft], Any]) -> Function:
     return lambda record, desk: function(record, desk.draft)
 
 
-def _history(function: Callable[[Any, Draft, Any], Any]) -> Function:
-    def read(record: Any, desk: Desk) -> Any:
-        with desk.keeper.books.current().reading() as connection:
-            return function(record, desk.draft, connection)
-
-    return read
-
-
-def _jobs(cond: wire.DbJobCond, draft: Draft, connection: Any) -> bytearray:
-    """The body of DBD_GOT_JOBS: as records they would take ten times the memory."""
-    body, count = bytearray(4), 0
-    for job in jobs.found(cond, draft, connection):
-        body += pack(job, draft.version)
-        count += 1
-        if len(body) > MOST_ANSWER:
-            raise TurnedDown(Errno.ESLURM_RESULT_TOO_LARGE, f"More than {count} jobs: ask for a shorter time")
-    body[:4] = count.to_bytes(4)
-    body += bytes(4)
-    return body
+def _history(query: str) -> Function:
+    return lambda record, desk: desk.query(query, record)
 
 
 def _associations(cond: wire.DbAssocCond, desk: Desk) -> wire.DbdAssocs:
-    found = choosing.seen(cond, desk.draft)
     if choosing.wants_usage(cond):
-        _history(partial(usage.of_associations, found))(cond, desk)
-    return wire.DbdAssocs(found)
+        return desk.query("association usage", cond)
+    return wire.DbdAssocs(choosing.seen(cond, desk.draft))
 
 
 def _users(cond: wire.DbUserCond, desk: Desk) -> wire.DbdUsers:
-    found = users.get(cond, desk.draft, desk.cluster)
     if choosing.wants_usage(cond.assoc_cond):
-        theirs = [place for each in found.items or () for place in each.assoc_list or ()]
-        _history(partial(usage.of_associations, theirs))(cond.assoc_cond, desk)
-    return found
+        return desk.query("user usage", (cond, desk.cluster))
+    return users.get(cond, desk.draft, desk.cluster)
 
 
 def _wckeys(cond: wire.DbWckeyCond, desk: Desk) -> wire.DbdWckeys:
     try:
-        return _history(usage.of_wckeys)(cond, desk)
+        return desk.query("wckeys", cond)
     except Away:  # a controller needs no more than those of the registry
         if cond.with_usage:
             raise
@@ -113,11 +91,10 @@ def _wckeys(cond: wire.DbWckeyCond, desk: Desk) -> wire.DbdWckeys:
 
 
 def _clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdClusters:
-    books, versions = desk.keeper.books, cond.rpc_version_list
+    versions = cond.rpc_version_list
     cond = replace(cond, rpc_version_list=None)  # that of the own cluster is not in the registry
     try:
-        with (books.current() if cond.with_usage else books.at_hand()).reading() as connection:
-            found = usage.of_clusters(cond, desk.draft, connection).items or []
+        found = desk.query("cluster usage" if cond.with_usage else "clusters", cond).items or []
     except Away:  # sbatch -M needs no more than this
         if cond.with_usage:
             raise
@@ -146,13 +123,13 @@ def _told(number: int) -> Request:
 
 _LINES = Dbd.DBD_GOT_LIST
 REQUESTS: dict[int, Request] = {
-    Dbd.DBD_GET_JOBS_COND: Request(Who.ANYBODY, _history(_jobs), Dbd.DBD_GOT_JOBS),
-    Dbd.DBD_MODIFY_JOB: Request(Who.ANYBODY, _history(jobs.modify), _LINES),
-    Dbd.DBD_FIX_RUNAWAY_JOB: Request(Who.OPERATORS, _history(jobs.end_runaways)),
-    Dbd.DBD_GET_EVENTS: Request(Who.ANYBODY, _history(listings.events), Dbd.DBD_GOT_EVENTS, "events"),
-    Dbd.DBD_GET_RESVS: Request(Who.ANYBODY, _history(listings.reservations), Dbd.DBD_GOT_RESVS, "reservations"),
+    Dbd.DBD_GET_JOBS_COND: Request(Who.ANYBODY, _history("jobs"), Dbd.DBD_GOT_JOBS),
+    Dbd.DBD_MODIFY_JOB: Request(Who.ANYBODY, _history("modify jobs"), _LINES),
+    Dbd.DBD_FIX_RUNAWAY_JOB: Request(Who.OPERATORS, _history("end runaway jobs")),
+    Dbd.DBD_GET_EVENTS: Request(Who.ANYBODY, _history("events"), Dbd.DBD_GOT_EVENTS, "events"),
+    Dbd.DBD_GET_RESVS: Request(Who.ANYBODY, _history("reservations"), Dbd.DBD_GOT_RESVS, "reservations"),
     Dbd.DBD_GET_INSTANCES: Request(Who.ANYBODY, lambda *_: wire.DbdInstances([]), Dbd.DBD_GOT_INSTANCES, "events"),
-    Dbd.DBD_GET_TXN: Request(Who.ANYBODY, _history(listings.transactions), Dbd.DBD_GOT_TXN),
+    Dbd.DBD_GET_TXN: Request(Who.ANYBODY, _history("transactions"), Dbd.DBD_GOT_TXN),
 
     Dbd.DBD_GET_ACCOUNTS: Request(Who.ANYBODY, _registry(accounts.get), Dbd.DBD_GOT_ACCOUNTS),
     Dbd.DBD_ADD_ACCOUNTS: Request(Who.COORDINATORS, _registry(accounts.add)),

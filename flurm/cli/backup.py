@@ -198,6 +198,8 @@ def _history(config: Config) -> Iterator[bytes]:
     with owner.at_work():
         books = Books(Path(config.state_dir), config.accounting_url)
         books.bring = bring if len(config.all_controllers) > 1 else books.bring
+        if books.is_rebuilding:
+            bring()
         yield from books.pages() if books.directory.exists() else ()
         books.close()
 

@@ -53,7 +53,7 @@ COMMANDS = {
     "drain": "Take no new jobs.",
     "resume": "Take new jobs again.",
     "backup": "The cluster's state in one file, and back.",
-    "storage": "Check and show what a state directory holds.",
+    "storage": "Check, show and repair a state directory.",
     "log-level": "What the running controller logs.",
     "top": "The processes that use most.",
     "trace": "The messages of one process as they come and go.",

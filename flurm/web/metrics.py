@@ -155,6 +155,10 @@ def _controller(env: ControllerEnvironment) -> Iterator[Metric]:
     plans_in_vain = env.published.in_charge and cycles is not None and cycles.trouble is not None
     failing = len(env.failures.lasting()) + plans_in_vain
     yield GaugeMetricFamily("flurm_failing", "Kinds of work that fail time and again", failing)
+    if env.accounts is not None:
+        is_faulty, forwarded = int(env.accounts.books.fault is not None), env.accounts.forwarded_queries
+        yield GaugeMetricFamily("flurm_accounting_store_failing", "Whether the history store is unusable", is_faulty)
+        yield CounterMetricFamily("flurm_accounting_forwarded_queries", "History queries that peers ran", forwarded)
     if env.peers is not None:
         until_s = env.peers.certificate_until_s
         yield GaugeMetricFamily("flurm_certificate_expiry_seconds", "When this controller's certificate ends", until_s)

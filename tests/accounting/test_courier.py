@@ -1,52 +1,21 @@
 """Three controllers that report to a daemon."""
 
-import os
-import subprocess
 from types import SimpleNamespace
 
 import pytest
 from structlog.testing import capture_logs
 
 from actors.accounting.courier import Courier
-from actors.net.members import Members
 from flurm.accounting.chronicle.jobs import index_of
 from flurm.accounting.inherited import record_numbers
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, Job, JobSpec
-from flurm.net.persistent import connect
-from flurm.net.rpc import Unreachable
 from protocol import messages as w
-from protocol.auth import MungeKey, Signer
 from protocol.constants import DbdMessageType as Dbd
-from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.nested import Message, pack_messages, unpack_messages
 from protocol.versions import NEWEST
 from tests.accounting.office import Cast, Office, why_not
-from tests.application.controllers import until
-from tests.application.three import KEY, Three
-from tests.ports import free_ports
-from tests.slurm.flurm_cluster import PROGRAMS
 from tests.thorough import thorough_only
-
-
-def daemon(place, port):
-    conf = f"DbdHost=localhost DbdAddr=127.0.0.1 DbdPort={port} CommunicationParameters=NoInAddrAny"
-    conf += f" SlurmUser={os.getuid()} PidFile={place}/pid StorageLoc=sqlite:///{place}/db"
-    (place / "slurmdbd.conf").write_text(conf.replace(" ", "\n"))
-    (place / "slurmdbd.conf").chmod(0o600)
-    (place / "dbd.toml").write_text(f'[flurm]\nmunge_key = "{place}/munge.key"\nstate_dir = "{place}/own"\n')
-    env = {"SLURM_CONF": f"{place}/slurm.conf", "FLURM_CONF": f"{place}/dbd.toml"}
-    return subprocess.Popen([PROGRAMS / "flurmdbd", "-D"], env=os.environ | env)
-
-
-def jobs_at(port):
-    try:
-        with connect([("127.0.0.1", port)], "three", Signer(MungeKey(KEY), 0, 0)) as connection:
-            unended = w.DbJobCond(db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.RUNAWAY)
-            found = connection.ask(Dbd.DBD_GET_JOBS_COND, unended)
-            return [job.jobid for job in found.items or ()]
-    except Unreachable:
-        return []
 
 
 def test_a_report_that_the_wire_cannot_hold_keeps_no_other_waiting():
@@ -63,28 +32,6 @@ def test_a_report_that_the_wire_cannot_hold_keeps_no_other_waiting():
         Courier._send(SimpleNamespace(_inherited={}), SimpleNamespace(version=NEWEST, ask=ask), told)
     assert sent == [1, 3]
     assert [each["job"] for each in said if each["event"] == "a report is left out"] == [2]
-
-
-@thorough_only
-def test_a_leader_that_has_missed_a_part_of_the_log_while_the_daemon_was_away_still_reports_it(tmp_path):
-    (port,) = free_ports(1)
-    where = {"Type": "accounting_storage/slurmdbd", "Host": "127.0.0.1", "Port": str(port)}
-    with Three(tmp_path, **{f"slurm.AccountingStorage{key}": text for key, text in where.items()}) as three:
-        ids, second = [three.client("c1").submit("true", priority=0) for _ in range(3)], three.controllers["c2"].system
-        applied = three.applied("c1")
-        until(lambda: three.applied("c2") >= applied)
-        with second.env.accounts.at_work:  # as after a snapshot
-            (unsent := second.env.accounts.outboxes[1]).close()
-            for number in unsent.oldest():
-                unsent.taken(number)
-        Members(second).take_over()
-        ids.append(three.client("c2").submit("true", priority=0))
-        with daemon(tmp_path, port) as process:
-            try:
-                until(lambda: ids[-1] in jobs_at(port), 60)
-                assert jobs_at(port) == ids
-            finally:
-                process.kill()
 
 
 def test_steps_of_a_job_that_has_shrunk_under_another_controller_end_in_its_earlier_record():

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from actors.net.members import Members
-from tests.accounting.test_courier import daemon, jobs_at
+from tests.accounting.replicas import daemon, jobs_at
 from tests.application.controllers import until
 from tests.application.test_newcomer import flurm
 from tests.application.three import Three

@@ -33,6 +33,9 @@ class Site(Courier):
 
     leads, config, own_cluster, has_copies, ahead_s = True, Config(), "site", False, 0
 
+    def _maintain_store(self):
+        return False
+
     def __init__(self):
         idle = SimpleNamespace(waiting=0, close=lambda: None)
         books = SimpleNamespace(outbox=idle, is_open=False, url=None, add_up=lambda _: False, purge=lambda *_: False)

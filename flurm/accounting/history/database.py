@@ -16,7 +16,7 @@ from typing import Any
 import sqlalchemy as sa
 import structlog
 
-from flurm.accounting.errors import Away
+from flurm.accounting.errors import REPAIR_ADVICE, Away
 from flurm.accounting.history import schema
 from flurm.extras import lacking
 
@@ -41,6 +41,8 @@ _LOCKS = {
     "postgresql": ("SELECT 1 FROM pg_advisory_lock(6819)", "SELECT pg_advisory_unlock(6819)"),
     "mysql": ("SELECT GET_LOCK('flurm_revision', 600)", "SELECT RELEASE_LOCK('flurm_revision')"),
 }
+_alembic_lock = threading.Lock()
+"""Alembic keeps the running migration in module globals."""
 _revision = sa.table("flurm_revision", sa.column("version_num"))
 
 log = structlog.get_logger(__name__)
@@ -67,6 +69,8 @@ class Database:
     def __init__(self, url: str) -> None:
         self._engine = engine_of(url)
         self._writer = threading.RLock()
+        self.corruption: str | None = None
+        """The corruption that SQLite has reported. It stays set, because statements that use other pages succeed."""
         self._opened: tuple[Path, int | None] | None = None
         """SQLite's file and its inode."""
         if self._engine.name == "sqlite":
@@ -114,10 +118,8 @@ class Database:
         said = " ".join(str(error).split())
         if not getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
             return said
-        return (
-            f"{self._engine.url.database} is damaged ({said}): stop its daemon and move it away, with its -wal and "
-            "-shm. One of several controllers then copies the history from another; else only a backup has it"
-        )
+        self.corruption = f"{self._engine.url.database} is damaged ({said}). {REPAIR_ADVICE}"
+        return self.corruption
 
     @contextmanager
     def writing(self) -> Iterator[sa.Connection]:
@@ -183,7 +185,8 @@ def _migrate(connection: sa.Connection) -> None:
     settings = config.Config(attributes={"connection": connection})
     settings.set_main_option("script_location", str(Path(__file__).with_name("migrations")).replace("%", "%%"))
     try:
-        command.upgrade(settings, schema.REVISION)
+        with _alembic_lock:
+            command.upgrade(settings, schema.REVISION)
     except util.CommandError as error:
         raise Away(f"a newer release has written it: {error}") from error
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator
 from datetime import datetime
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import sqlalchemy as sa
@@ -25,7 +25,6 @@ from flurm.bridge import step_ids
 from flurm.bridge.jobs.asked import NAME
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.enums import JobState
-from flurm.core.records.registry import Association
 from flurm.core.records.steps import means
 from flurm.net.persistent import TurnedDown
 from protocol import hostlist
@@ -35,7 +34,7 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import JobCondFlag
 from protocol.errno import Errno
 
-__all__ = ["active", "end_runaways", "found", "modify"]
+__all__ = ["ActiveJob", "active", "end_runaways", "found", "modify"]
 
 AT_ONCE = 500
 _JOB = [name for name in t.jobs.c.keys() if name in wire.DbJob.__struct_fields__]  # noqa: SIM118
@@ -181,17 +180,20 @@ class _Search:
         shown.start, shown.end = (start_s % NEVER, 0) if end_s == NEVER else (start_s or NO_VAL, end_s)
 
 
-def active(connection: sa.Connection, associations: Sequence[Association]) -> list[tuple[int, Association]]:
-    """The jobs of these associations that wait or run."""
-    by_id, job = {(each.cluster, each.id): each for each in associations}, t.jobs.c
-    rows = connection.execute(sa.select(job.jobid, job.cluster, job.associd).where(job.end == NEVER))
-    return [(row.jobid, by_id[row[1:]]) for row in sorted(rows) if row[1:] in by_id]
+class ActiveJob(NamedTuple):
+    """A job that is pending or running according to the history."""
+
+    id: int
+    cluster: str
+    association_id: int
+    qos_id: int
 
 
-def active_in(connection: sa.Connection, qos_ids: Collection[int]) -> list[int]:
-    """The ids of the jobs of these QOS that wait or run."""
+def active(connection: sa.Connection) -> list[ActiveJob]:
+    """Return the pending and running jobs, ordered by id."""
     job = t.jobs.c
-    return sorted(connection.scalars(sa.select(job.jobid).where(job.end == NEVER, job.qosid.in_(qos_ids))))
+    rows = connection.execute(sa.select(job.jobid, job.cluster, job.associd, job.qosid).where(job.end == NEVER))
+    return sorted(map(ActiveJob._make, rows))
 
 
 def _amend(action: int, job: wire.DbJob, values: Row, draft: Draft) -> None:

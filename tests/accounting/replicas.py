@@ -1,0 +1,217 @@
+"""Three in-process controllers with an accounting backend, and the faults that tests inject into them."""
+
+import contextlib
+import os
+import shutil
+import signal
+import sqlite3
+import subprocess
+import tempfile
+import time
+import urllib.request
+
+import pytest
+from click.testing import CliRunner
+
+from actors.names import STATE_MANAGER
+from actors.net import proposals
+from actors.net.members import Members
+from flurm.accounting.errors import Away
+from flurm.accounting.history.database import Database
+from flurm.cli.main import group
+from flurm.core import commands
+from flurm.core.jobs.targets import Target
+from flurm.net.persistent import TurnedDown, connect
+from flurm.net.rpc import Unreachable
+from flurm.raft.effects import TakeSnapshot
+from protocol import messages as w
+from protocol.auth import MungeKey, Signer
+from protocol.constants import NO_VAL
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import DbJobFlag, JobCondFlag
+from tests.accounting.office import POSTGRES
+from tests.application.controllers import until
+from tests.application.three import KEY, Three
+from tests.ports import free_ports
+from tests.slurm.flurm_cluster import PROGRAMS
+from tests.slurm.sandbox import PATH
+
+TIMEOUT_S = 40
+
+
+def daemon(place, port):
+    conf = f"DbdHost=localhost DbdAddr=127.0.0.1 DbdPort={port} CommunicationParameters=NoInAddrAny"
+    conf += f" SlurmUser={os.getuid()} PidFile={place}/pid StorageLoc=sqlite:///{place}/db"
+    (place / "slurmdbd.conf").write_text(conf.replace(" ", "\n"))
+    (place / "slurmdbd.conf").chmod(0o600)
+    (place / "dbd.toml").write_text(f'[flurm]\nmunge_key = "{place}/munge.key"\nstate_dir = "{place}/own"\n')
+    env = {"SLURM_CONF": f"{place}/slurm.conf", "FLURM_CONF": f"{place}/dbd.toml"}
+    return subprocess.Popen([PROGRAMS / "flurmdbd", "-D"], env=os.environ | env)
+
+
+def jobs_at(port):
+    try:
+        with connect([("127.0.0.1", port)], "three", Signer(MungeKey(KEY), 0, 0)) as connection:
+            unended = w.DbJobCond(db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.RUNAWAY)
+            found = connection.ask(Dbd.DBD_GET_JOBS_COND, unended)
+            return [job.jobid for job in found.items or ()]
+    except Unreachable:
+        return []
+
+
+@contextlib.contextmanager
+def database_server(kind):
+    """Run PostgreSQL or MariaDB on a loopback port and yield its URL."""
+    mariadbd = shutil.which("mariadbd", path=PATH)
+    if os.geteuid() or not (POSTGRES and mariadbd):
+        pytest.skip("needs root, and the database servers that `make slurm` installs")
+    (port,) = free_ports(1)
+    with tempfile.TemporaryDirectory(dir="/tmp") as data:
+        if kind == "postgresql":
+            user, url = "postgres", f"postgresql://postgres@127.0.0.1:{port}/postgres"
+            create = f"{POSTGRES}/initdb -N -E UTF8 {data}"
+            serve = f"{POSTGRES}/postgres -D {data} -k {data} -h 127.0.0.1 -p {port}"
+        else:
+            user, url = "mysql", f"mariadb://root@127.0.0.1:{port}/test"
+            options = f"--no-defaults --datadir={data} --tmpdir={data} --innodb-log-file-size=32M"
+            create = f"mariadb-install-db {options}"
+            serve = f"{mariadbd} {options} --skip-grant-tables --socket={data}/s --bind-address=127.0.0.1 --port={port}"
+        shutil.chown(data, user)
+        subprocess.run(create.split(), user=user, cwd=data, env={"PATH": PATH}, check=True)
+        with subprocess.Popen(serve.split(), user=user, cwd=data, env={"PATH": PATH}) as server:
+            try:
+                until(lambda: _accepts_connections(url), TIMEOUT_S)
+                yield url
+            finally:
+                server.send_signal(signal.SIGQUIT)
+
+
+def _accepts_connections(url):
+    try:
+        Database(url).close()
+    except Away:
+        return False
+    return True
+
+
+def job_filter(ids):
+    """Return a filter for these jobs. It also matches held jobs, which a time window does not."""
+    steps = [w.SelectedStep(w.StepId(0, each, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for each in ids]
+    return w.DbJobCond(db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.NO_TRUNC, step_list=steps)
+
+
+def corrupt_table(file, table):
+    """Overwrite the root page of one table in a closed database, so that the database still opens."""
+    with contextlib.closing(sqlite3.connect(file)) as connection:
+        (page,) = connection.execute("SELECT rootpage FROM sqlite_master WHERE name = ?", (table,)).fetchone()
+        (size,) = connection.execute("PRAGMA page_size").fetchone()
+    with file.open("r+b") as opened:
+        opened.seek((page - 1) * size)
+        opened.write(b"\xff" * size)
+
+
+class Replicas(Three):
+    """Three controllers that compact their logs and purge ended jobs quickly. `ids` lists all submitted jobs."""
+
+    def __init__(self, place, *, daemon_port=None, **settings):
+        if daemon_port:
+            where = {"Type": "accounting_storage/slurmdbd", "Host": "127.0.0.1", "Port": str(daemon_port)}
+            settings |= {f"slurm.AccountingStorage{key}": text for key, text in where.items()}
+        timing = {"raft_election_timeout": [700, 1400], "raft_heartbeat_interval": 100}
+        super().__init__(place, raft_snapshot_interval=10, min_job_age=1, **timing, **settings)
+        self.ids, self.daemon_port, self.stopped = [], daemon_port, set()
+
+    def env(self, name):
+        return self.controllers[name].system.env
+
+    def store(self, name):
+        return self.place / name / "state/accounting/history.db"
+
+    def run_jobs(self, count):
+        """Submit and cancel jobs, and purge them, so that only their accounting records remain."""
+        name = min(self.controllers.keys() - self.stopped)
+        system, ids = (
+            self.controllers[name].system,
+            [self.client(name).submit("true", priority=0) for _ in range(count)],
+        )
+        for each in ids:
+            proposals.propose(system, commands.KillJob(0, Target(each), now_s=int(time.time())), lambda: False)
+        self.ids += ids
+        self.await_applied()
+        until(lambda: not self.env(name).published.cluster.jobs, TIMEOUT_S)
+        self.await_applied()
+
+    def await_applied(self):
+        running = self.controllers.keys() - self.stopped
+        until(lambda: len({self.applied(name) for name in running}) == 1, TIMEOUT_S)
+
+    def snapshot(self, name):
+        index, system = self.applied(name), self.controllers[name].system
+
+        def is_taken():
+            newest = system.env.store.snapshots.newest().snapshot
+            return (newest and newest.index >= index) or system.cast(STATE_MANAGER, TakeSnapshot(index))
+
+        until(is_taken, TIMEOUT_S)
+
+    def stop(self, name):
+        """Stop a controller after a snapshot, so that it replays nothing at its next start."""
+        self.snapshot(name)
+        self.controllers[name].stop()
+        self.stopped.add(name)
+
+    def start(self, name):
+        self.start_again(name)
+        self.stopped.remove(name)
+        until(lambda: self.controllers[name].listener.is_open, TIMEOUT_S)
+        self.await_applied()
+
+    def miss_jobs(self, name):
+        """Make a controller miss some jobs entirely: it catches up by installing a snapshot."""
+        self.stop(name)
+        self.run_jobs(8)
+        for other in self.controllers.keys() - self.stopped:
+            self.snapshot(other)
+        self.start(name)
+
+    def lead(self, name):
+        if not self.env(name).published.in_charge:
+            Members(self.controllers[name].system).take_over()
+        until(lambda: self.env(name).published.in_charge, TIMEOUT_S)
+
+    def connect(self, name, uid=None):
+        address = ("127.0.0.1", self.daemon_port) if self.daemon_port else (self.hosts[name], self.port)
+        return connect([address], "three", Signer(MungeKey(KEY), os.getuid() if uid is None else uid, 0))
+
+    def sacct(self, name, uid=None):
+        """Return the ids of the ended jobs that a client of this controller sees."""
+        with self.connect(name, uid) as connection:
+            found = connection.ask(Dbd.DBD_GET_JOBS_COND, job_filter(self.ids))
+        return [job.jobid for job in found.items or () if job.end]
+
+    def stored(self, name):
+        """Return the ids of the jobs in this controller's own store."""
+        with self.env(name).accounts.books.current().reading() as connection:
+            return sorted(connection.exec_driver_sql("SELECT jobid FROM flurm_jobs").scalars())
+
+    def await_all_jobs(self, read, name):
+        """Wait until `read`, which is `sacct` or `stored`, returns every job."""
+
+        def is_complete():
+            with contextlib.suppress(Away, TurnedDown, Unreachable):
+                return read(name) == self.ids
+
+        with contextlib.suppress(AssertionError):
+            until(is_complete, TIMEOUT_S)
+        assert read(name) == self.ids
+
+    def failure(self, name):
+        return self.env(name).failures.lasting().get("accounting", "")
+
+    def http(self, name, path):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://{self.hosts[name]}:{self.http_port}{path}") as reply:
+            return reply.read().decode()
+
+    def flurm(self, name, words):
+        return CliRunner().invoke(group, [*words.split(), "--config", str(self.controllers[name].config_path)])

@@ -1,0 +1,56 @@
+"""`flurm storage check` examines the accounting history of a stopped controller."""
+
+import os
+
+import pytest
+from click.testing import CliRunner
+
+from flurm.cli.main import group
+from flurm.storage.layout import Store
+from tests.accounting.replicas import corrupt_table
+
+
+@pytest.fixture
+def accounting(ledger, tmp_path):
+    """The accounting directory of a state directory, with one job in the store and one in the queue."""
+    Store(tmp_path).close()
+    ledger.run()
+    ledger.sacct()
+    ledger.run()
+    ledger.close()
+    return ledger.books.directory
+
+
+def check(accounting):
+    return CliRunner().invoke(group, ["storage", "check", str(accounting.parent)])
+
+
+def test_healthy_history_passes_and_is_not_changed(accounting):
+    def files():
+        return {each: each.read_bytes() for each in accounting.rglob("*") if each.is_file()}
+
+    before = files()
+    assert check(accounting).exit_code == 0
+    assert files() == before
+
+
+@pytest.mark.parametrize(
+    ("name", "damage"),
+    [
+        ("history.db", lambda file: corrupt_table(file, "flurm_steps")),
+        ("history.db", lambda file: os.truncate(file, 8192)),
+        ("history.db", lambda file: file.write_bytes(b"x" * 4096)),
+        ("waiting/2", lambda file: os.truncate(file, 20)),
+    ],
+    ids=["page", "truncated", "header", "queue"],
+)
+def test_damaged_file_is_named(accounting, name, damage):
+    damage(accounting / name)
+    result = check(accounting)
+    assert result.exit_code == 1 and f"damage: {accounting / name}:" in result.output
+
+
+def test_full_file_system_is_reported(accounting, monkeypatch):
+    monkeypatch.setattr("flurm.accounting.check.MIN_FREE_BYTES", 1 << 62)
+    result = check(accounting)
+    assert result.exit_code == 1 and "is full" in result.output
