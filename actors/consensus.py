@@ -199,7 +199,8 @@ class Consensus(GenServer[ControllerEnvironment]):
     def _look_how_far_the_state_is(self, state: State) -> None:
         """A member that has just come back leads only when it knows the jobs, if others can."""
         known_index = max(state.server.commit_index, state.known_index)
-        lags = known_index - self.system.env.published.cluster_index > LAGS_ENTRIES
+        published = self.system.env.published
+        lags = known_index - published.cluster_index > LAGS_ENTRIES or published.is_diverged
         if lags != state.server.state_lags:
             self._carry_out(state, state.server.handle(v.StateLags(lags)))
 

@@ -21,6 +21,7 @@ from actors.net.reception import Reception
 from actors.net.serving import Service
 from actors.programs.primary import PrimaryPrograms
 from actors.programs.runner import Keeper, Programs
+from actors.replicas.verifier import ReplicaVerifier
 from actors.surroundings import Surroundings
 from actors.tracing.export import Export
 from flurm import __version__
@@ -44,6 +45,8 @@ class ControllerEnvironment(Surroundings):
     """Where nodes get the key with a token, if they can."""
     blob_exchange: BlobExchange | None = None
     """Gets scripts from the other controllers."""
+    verifier: ReplicaVerifier | None = None
+    """Compares the state with that of the other controllers; None without peers and in a simulation."""
     checkpoints: Checkpoints | None = None
     """Keeps a backup of the newest state; None where nobody wants one."""
     export: Export | None = None

@@ -65,6 +65,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         role = consensus.role.value if consensus is not None else "unknown"
         is_member = self.system.env.published.has_vote(self.system.env.config.member_name)
         serves = is_member and (role != "leader" or self.system.env.published.in_charge)
+        serves = serves and not self.system.env.published.is_diverged
         healthy = not missing and consensus is not None and consensus.leader is not None and serves
         state: dict[str, Any] = {"status": "healthy" if healthy else "unhealthy", "consensus": role}
         state |= NO_FIGURES
@@ -82,6 +83,8 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             state["snapshot_failure"] = failure
         if failure := self.system.env.published.checkpoints.failure:
             state["checkpoint_failure"] = failure
+        if problem := self.system.env.published.comparison.problem:
+            state["state_divergence"] = problem
         if warning := self.system.env.published.clocks.warning:
             state["clocks"] = warning
         if loose := unconfined(self.system.env.published.known_cluster):

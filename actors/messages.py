@@ -100,6 +100,14 @@ class Restored(msgspec.Struct, frozen=True):
     configuration: Configuration
 
 
+class DivergenceChanged(msgspec.Struct, frozen=True):
+    """The replica verifier to the state manager: `Published.is_diverged` has changed."""
+
+
+class Reload(msgspec.Struct, frozen=True):
+    """Call to the state manager: discard the state and read it from the newest snapshot and the log. Answer: None."""
+
+
 class TookCharge(msgspec.Struct, frozen=True):
     """The state manager to the owners of effects: this controller leads now and has applied all that was before."""
 

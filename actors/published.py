@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
 from actors.messages import Snapshots
+from actors.replicas.comparison import Agreement, Comparison
 from flurm.bridge.federation.contacts import Contact
 from flurm.bridge.shown.kept import KeptForms
 from flurm.bridge.shown.nodes import Load
@@ -21,7 +22,7 @@ from flurm.storage.state import State
 from flurm.storage.writer import Counters, LogWriter
 from protocol.schema import Record
 
-__all__ = ["Clocks", "Page", "Published"]
+__all__ = ["Applied", "Clocks", "Page", "Published"]
 
 
 class Decoder(Protocol):
@@ -82,6 +83,15 @@ class Clocks(NamedTuple):
         return self.ahead_s + (0 if self.origin_s is None else max(0, int(origin_s - self.origin_s)))
 
 
+class Applied(NamedTuple):
+    """The state after one log entry, with the Raft membership at that entry: everything that a snapshot holds."""
+
+    cluster: Cluster
+    index: int = 0
+    term: int = 0
+    configuration: Configuration | None = None
+
+
 class Published:
     """The published values. Those without a default are there once their process has begun; reading one of them before
     raises AttributeError, which costs a request that comes too early its connection."""
@@ -90,6 +100,10 @@ class Published:
     """The applied state, of the state manager."""
     cluster_index: int = 0
     """The log entry up to which `cluster` was made."""
+    applied: Applied = Applied(Cluster())
+    """`cluster` and `cluster_index` in one value, for readers that need the two to match exactly."""
+    comparison: Comparison = Comparison()
+    """The latest comparison of the state with that of the other controllers (`actors.replicas`)."""
     in_charge: bool = True
     """Whether this controller acts for the cluster, of the state manager; a tree without consensus always does.
 
@@ -165,6 +179,11 @@ class Published:
         if not self.has_vote(member):
             return "to be added"
         return "a majority" if self.leader is None else ""
+
+    @property
+    def is_diverged(self) -> bool:
+        """Whether a majority of the controllers has another state, so that this one must not serve or act."""
+        return self.comparison.agreement is Agreement.DIVERGED
 
     @property
     def known_cluster(self) -> Cluster | None:

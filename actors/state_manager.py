@@ -1,7 +1,7 @@
 """State manager: owns the applied state.
 
-Calls    Request(command), proposed as it is: from the scheduler engine and the application
-Casts    Committed, Refused, LeadershipChanged, Restored and TakeSnapshot from consensus
+Calls    Request(command), proposed as it is: from the scheduler engine and the application; Reload after a repair
+Casts    Committed, Refused, LeadershipChanged, Restored and TakeSnapshot from consensus; DivergenceChanged
 Effects  publishes every applied state as `Published.cluster`; answers proposers; while this controller is in charge,
          hands effects to their owners; on every controller, puts reports into accounting's outbox
 Errors   none of its own: rules that fail are answered and logged, the state stays whole
@@ -21,8 +21,9 @@ from actors import messages as m
 from actors.environment import ControllerEnvironment
 from actors.names import CONSENSUS, FEDERATION_MANAGER, JOB_MANAGER, NODE_MANAGER, SCHEDULER
 from actors.net.routing import LEADERSHIP
+from actors.published import Applied
+from actors.snapshots import write_snapshot
 from flurm.accounting.chronicle import reports_of
-from flurm.accounting.outbox import Outbox
 from flurm.core import commands, machine, snapshot
 from flurm.core.apply import apply
 from flurm.core.effects import (
@@ -69,7 +70,7 @@ class State(msgspec.Struct):
     index: int = 0
     term: int = 0
     began_index: int = 0
-    """The snapshot that it began with."""
+    """The last entry that it has read from disk."""
     snapshot_index: int = 0
     snapshot_begun: bool = False
     """One is being taken, or has failed and is soon tried again."""
@@ -80,6 +81,11 @@ class State(msgspec.Struct):
     in_charge: bool = False
     rests: int = 0
     """Snapshots that were taken a moment ago."""
+
+    @property
+    def applied(self) -> Applied:
+        """An immutable copy of what a snapshot of this state holds."""
+        return Applied(self.cluster, self.index, self.term, self.configuration)
 
 
 class MissingEntries(Exception):
@@ -93,27 +99,27 @@ class StateManager(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
+        state = State(Cluster())
+        self._load(state)
+        self._look_after_checkpoints()
+        return Ok(state)
+
+    def _load(self, state: State) -> None:
+        """Replace the state with the newest snapshot and the committed entries that follow it."""
         recovered: m.Recovered = self.call(CONSENSUS, m.Recover(), timeout_s=60)
-        cluster = self._known(lambda: snapshot.load(recovered.snapshot) if recovered.snapshot else Cluster())
-        state = State(
-            cluster=cluster,
-            index=recovered.index,
-            term=recovered.term,
-            began_index=recovered.index,
-            snapshot_index=recovered.index,
-            configuration=recovered.configuration,
-            leading_term=recovered.leading_term,
-        )
+        state.cluster = self._known(lambda: snapshot.load(recovered.snapshot) if recovered.snapshot else Cluster())
+        state.index = state.snapshot_index = recovered.index
+        state.term, state.leading_term = recovered.term, recovered.leading_term
+        state.configuration = recovered.configuration
         self._report_from(state)
         self._replay(state, recovered.entries)
+        state.began_index = state.index
         self._publish(state)
         self._bring_blobs()
         self._take_charge_if_due(state)
         self.system.env.published.in_charge = state.in_charge  # its predecessor may have died before it heard otherwise
         self._tell_host(state)
         self._follow_configuration(state)
-        self._look_after_checkpoints()
-        return Ok(state)
 
     def _replay(self, state: State, entries: Sequence[Entry]) -> None:
         """Apply what the log holds. Its effects were carried out then; what was not, the state still says."""
@@ -145,12 +151,9 @@ class StateManager(GenServer[ControllerEnvironment]):
             env.failures.tell("reports for accounting", in_words(error))
         return change.outcome
 
-    def _outboxes(self) -> Sequence[Outbox]:
-        return self.system.env.accounts.outboxes if self.system.env.accounts else ()
-
     def _report_from(self, state: State) -> None:
         """Of what led up to a snapshot nothing is reported here; where nobody kept accounts, nothing is missed."""
-        for outbox in self._outboxes() if state.cluster.accounting.keeper != "nobody" else ():
+        for outbox in self.system.env.outboxes if state.cluster.accounting.keeper != "nobody" else ():
             outbox.go_on_behind(state.index)
 
     def _switched(self, cluster: Cluster, entry: Entry) -> Cluster:
@@ -200,6 +203,8 @@ class StateManager(GenServer[ControllerEnvironment]):
         """The first entry of the own term that is applied shows that nothing from before is missing."""
         if state.in_charge or not state.leading_term or state.term != state.leading_term:
             return
+        if self.system.env.published.is_diverged:
+            return
         state.in_charge = True
         self.system.env.published.in_charge_s = int(self.now_s())
         self.system.env.published.in_charge = True
@@ -227,6 +232,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self.ensure_alive()
         if state.index >= self._published_index():
             self.system.env.published.cluster, self.system.env.published.cluster_index = state.cluster, state.index
+            self.system.env.published.applied = state.applied
 
     def _published_index(self) -> int:
         return self.system.env.published.cluster_index
@@ -238,6 +244,10 @@ class StateManager(GenServer[ControllerEnvironment]):
             case m.LeadershipChanged(leading_term):
                 self._give_up_charge(state)
                 state.leading_term = leading_term
+                self._take_charge_if_due(state)
+            case m.DivergenceChanged():
+                if self.system.env.published.is_diverged:
+                    self._give_up_charge(state)
                 self._take_charge_if_due(state)
             case m.Restored():
                 self._restore(message, state)
@@ -257,6 +267,11 @@ class StateManager(GenServer[ControllerEnvironment]):
         if isinstance(request, m.Request):
             self.cast(CONSENSUS, m.propose(request.command, sender))
             return NoReply(state)
+        if isinstance(request, m.Reload):
+            self._give_up_charge(state)
+            self._load(state)
+            self.reply(sender, None)
+            return NoReply(state)
         raise NotImplementedError(repr(request))
 
     def _apply_all(self, state: State, entries: Any, tokens: Any) -> None:
@@ -265,7 +280,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         What the snapshot holds that this process began with is committed once more where that came to be after
         consensus, which had begun anew, had read what there was.
         """
-        cluster = state.cluster
+        cluster, verifier = state.cluster, self.system.env.verifier
         published_index = self._published_index()
         effects: list[Effect] = []
         replies: list[tuple[Sender, Reply]] = []
@@ -289,6 +304,8 @@ class StateManager(GenServer[ControllerEnvironment]):
             self._keep_blobs(command)
             outcome = self._applied(cluster, command, entry.index, is_new=entry.index > published_index)
             cluster = outcome.cluster
+            if verifier is not None:
+                verifier.observe(entry.index, command.now_s, cluster)
             configured = configured or isinstance(command, commands.Configure)
             if state.in_charge and entry.index > published_index:
                 effects.extend(outcome.effects)
@@ -365,30 +382,27 @@ class StateManager(GenServer[ControllerEnvironment]):
             self._snapshot(state)
 
     def _snapshot(self, state: State) -> None:
-        if state.snapshot_begun:
+        if state.snapshot_begun or self.system.env.published.is_diverged:
             return
         state.snapshot_begun = True
-        cluster, index, term, configuration = state.cluster, state.index, state.term, state.configuration
-        self.system.beside(lambda: self._take_snapshot(cluster, index, term, configuration), "takes a snapshot")
+        applied = state.applied
+        self.system.beside(lambda: self._take_snapshot(applied), "takes a snapshot")
 
-    def _take_snapshot(self, cluster: Cluster, index: int, term: int, configuration: Configuration | None) -> None:
+    def _take_snapshot(self, applied: Applied) -> None:
         """Runs beside this process: the state is immutable, nobody waits. Whatever fails is told: without snapshots the
         log grows, and each start takes longer."""
         error, lost, began_s = None, None, self.monotonic_s()
         try:
-            writer = self.system.env.published.log_writer
-            if writer is None:
+            if self.system.env.published.log_writer is None:
                 raise StorageError("the log is being opened anew")
-            for outbox in self._outboxes():
-                outbox.save(index)
-            content = snapshot.parts(cluster)
-            self.system.env.store.take_snapshot(index, term, content, writer, configuration)
+            write_snapshot(self.system.env, applied)
         except (StorageError, OSError) as problem:
             error, lost = str(problem), problem if isinstance(problem, BlobsLost) else None
         except Exception as problem:
             log.exception("a bug in taking snapshots")
             error = in_words(problem)
-        self.system.info(self.pid, m.SnapshotTaken(index, term, error, self.monotonic_s() - began_s, lost))
+        took_s = self.monotonic_s() - began_s
+        self.system.info(self.pid, m.SnapshotTaken(applied.index, applied.term, error, took_s, lost))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         if isinstance(message, m.SnapshotTaken):

@@ -7,7 +7,7 @@ believed, what is in force, the way to the others, and the time.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Protocol
 
@@ -16,6 +16,7 @@ from actors.net.forwarding import Forwarder
 from actors.net.peers import Peers
 from actors.published import Published
 from flurm.accounting.keeper import Keeper
+from flurm.accounting.outbox import Outbox
 from flurm.bridge.configure import Reading
 from flurm.bridge.orders import Order
 from flurm.bridge.sackds import Sackds
@@ -108,6 +109,11 @@ class Surroundings(Environment):
     def failures(self) -> Failures:
         """Work that fails time and again."""
         return Failures(self.clock.monotonic)
+
+    @property
+    def outboxes(self) -> Sequence[Outbox]:
+        """The queues of accounting records, which must be on disk before a snapshot replaces their log entries."""
+        return self.accounts.outboxes if self.accounts else ()
 
     @property
     def uptime_s(self) -> float:

@@ -34,6 +34,7 @@ from actors.net.joining.door import JoinDoor
 from actors.net.members import Members
 from actors.net.munge_service import MungeService
 from actors.programs.primary import PrimaryPrograms
+from actors.snapshots import snapshot_now
 from flurm import __version__, client_conf, orders, preparing
 from flurm.bridge.orders import Order
 from flurm.bridge.users import keep_groups_for
@@ -310,9 +311,12 @@ class Application:
         if self._node is not None:
             self._node.stop()
         if self.system is not None:
-            if self.listener.is_open and self.system.whereis("flurm_sup") is not None:
+            is_running = self.system.whereis("flurm_sup") is not None
+            if self.listener.is_open and is_running:
                 leave(self.config, Members(self.system), self.listener)
             self.system.stop()
+            if is_running and not (self.has_failed or self.system.env.published.is_starting):
+                snapshot_now(self.system.env, is_stopped=True)
             if self.system.env.primary_programs is not None:
                 self.system.env.primary_programs.close()
             if self.system.env.accounts is not None:

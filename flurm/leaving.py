@@ -30,9 +30,14 @@ def leave(config: Config, members: Members, listener: Listener) -> None:
         log.exception("not left in order")
 
 
-def _leave(config: Config, members: Members, listener: Listener) -> None:
+def step_down(config: Config, members: Members) -> None:
+    """Transfer leadership to the most suitable voter, if this controller is the leader."""
     successor = members.hand_over(config.raft_election_timeout[1] / 1000 + MARGIN_S)
     if successor is not None:
         log.info("leadership handed over", to=successor)
+
+
+def _leave(config: Config, members: Members, listener: Listener) -> None:
+    step_down(config, members)
     if not listener.leave(ANSWERS_S):
         log.warning("clients left without an answer", waited_s=ANSWERS_S, incomplete=listener.waiting())

@@ -34,11 +34,13 @@ from actors.net.listener import Listener
 from actors.net.members import Members
 from actors.net.odd_key import OddKey
 from actors.net.peers import Answer, Peers
+from actors.replicas import verifier
 from flurm.config import Config, TlsFiles, tls_files
 from flurm.config.addresses import uses_ipv6
 from flurm.console import fleet
 from flurm.console.clocks import ClockWatch
 from flurm.console.fleet import Fleet
+from flurm.leaving import step_down
 from flurm.raft.events import Received
 from flurm.raft.messages import Message
 from flurm.threads import helper
@@ -88,6 +90,9 @@ class Peering:
         """Begin to talk to the others, on behalf of this system."""
         self._system = system
         self.peers.knows_members = lambda: system.env.published.consensus is not None
+        system.env.verifier = verifier.ReplicaVerifier(
+            system, self.peers, lambda: step_down(system.env.config, Members(system))
+        )
         self.peers.start()
 
     def watch(self) -> None:
@@ -146,6 +151,8 @@ class Peering:
                 Configurations(self._system.env).serve(kind, answer)
             case _ if kind in embedded.CALLS and isinstance(keeper := self._system.env.accounts, embedded.Embedded):
                 keeper.serve(kind, payload, answer)
+            case _ if kind in verifier.CALLS and self._system.env.verifier is not None:
+                self._system.env.verifier.serve(sender, kind, payload, answer)
             case fleet.CALL:
                 Fleet(self._system).serve(payload, answer)
             case _:

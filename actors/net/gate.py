@@ -40,6 +40,8 @@ class Gate:
         if not self._published.has_vote(self._member):
             self._wanted_index, self._is_current = None, False
             self._shut("this controller is no member of the cluster: clients are refused")
+        elif self._published.is_diverged:
+            self._shut("this controller's state has diverged: clients are refused")
         elif self._published.leader is None and not self._reaches_majority():
             self._is_alone()
         else:

@@ -33,7 +33,7 @@ class Lateness:
         if now_s - self._looked_s > PAUSE_S:
             self._believes_s = now_s + PAUSE_S
         self._looked_s = now_s
-        if now_s < self._believes_s:
+        if now_s < self._believes_s or published.is_diverged:
             return
         if published.in_charge:
             self._wanted = 0, now_s

@@ -83,6 +83,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} turns requests away"
 
+      - alert: FlurmStateDiverged
+        expr: flurm_state_diverged + flurm_state_disputed > 0 or increase(flurm_state_repairs_total[15m]) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The state of {{ $labels.instance }} differs from that of other controllers, or was just repaired"
+          description: Run `flurm status` there, and see "Diverged controllers" in the manual.
+
       - alert: FlurmStorageFailing
         expr: flurm_storage_log_failing > 0 or flurm_storage_snapshot_failing + flurm_storage_checkpoint_failing > 0
         for: 5m

@@ -26,6 +26,7 @@ _FAILURES = (
     ("checkpoint_failure", "checkpoints", "fail, so there is no new one to restore: "),
     ("scheduler_failure", "scheduler", ""),
     ("clocks", "clocks", ""),
+    ("state_divergence", "replica", ""),
 )
 
 

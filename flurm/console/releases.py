@@ -15,6 +15,7 @@ import flurm
 from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.names import SCHEDULER
+from actors.snapshots import snapshot_now
 from flurm import nesting
 from flurm.otp import OtpError
 from flurm.otp.code import CodeError
@@ -86,6 +87,7 @@ class Releases:
     def upgrade(self, where: str) -> str:
         """Go to a release: its directory, or its version where it lies in STATE_DIR/releases."""
         began_s = time.monotonic()
+        snapshot_now(self._system.env)
         generation = self._upgrader.upgrade(self._in_own_shape(where))
         self._clear_copies()
         self._plan_anew()
@@ -94,6 +96,7 @@ class Releases:
     def rollback(self) -> str:
         """Go back to the release before."""
         began_s = time.monotonic()
+        snapshot_now(self._system.env)
         generation = self._upgrader.rollback()
         self._plan_anew()
         return f"release {generation.version} runs again ({(time.monotonic() - began_s) * 1000:.0f} ms)"

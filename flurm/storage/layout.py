@@ -133,17 +133,24 @@ class Store:
         index: int,
         term: int,
         chunks: Iterable[bytes],
-        writer: LogWriter,
+        writer: LogWriter | None,
         configuration: Configuration | bytes | None = None,
     ) -> None:
         """Write a snapshot of the state after (``index``, ``term``), then drop the log that no kept one needs.
 
         Blobs that only the log would bring again are made durable before. Takes as long as the disk does: call it from
-        a thread that may wait. Raises StorageError.
+        a thread that may wait. Without a ``writer`` the log is not compacted. Raises StorageError.
         """
         self.blobs.sync()
         self.snapshots.write(index, term, chunks, configuration)
-        writer.compact(self.snapshots.oldest_index())
+        if writer is not None:
+            writer.compact(self.snapshots.oldest_index())
+
+    def replace_snapshots(self, index: int, term: int, content: bytes, configuration: Configuration | None) -> None:
+        """Write a snapshot and delete the older ones, which hold a wrong state. Raises StorageError."""
+        self.take_snapshot(index, term, [content], None, configuration)
+        self.snapshots.remove_before(index)
+        self._outgoing.close()
 
     def read_chunk(self, index: int, offset: int, size: int) -> Piece:
         """A piece for a member that needs a snapshot; from any thread, also while newer snapshots are taken.

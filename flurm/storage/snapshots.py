@@ -155,7 +155,15 @@ class SnapshotStore:
     def oldest_index(self) -> int:
         """Index of the oldest snapshot kept, 0 where there is none: the log is needed from the next entry on."""
         paths = self.paths()
-        return int(paths[0].stem.removeprefix("snapshot-")) if paths else 0
+        return _index_of(paths[0]) if paths else 0
+
+    def newest_index(self) -> int:
+        """Return the index of the newest snapshot file, or 0 if there is none."""
+        return max(map(_index_of, self.paths()), default=0)
+
+    def remove_before(self, index: int) -> None:
+        """Delete the snapshots that are older than ``index``. Raises StorageError."""
+        self._drop_old(min_index=index)
 
     @staticmethod
     def read(path: Path) -> Snapshot:
@@ -191,14 +199,19 @@ class SnapshotStore:
         """The snapshot files, oldest first."""
         return sorted(self.directory.glob("snapshot-*.snap"))
 
-    def _drop_old(self) -> None:
+    def _drop_old(self, min_index: int = 0) -> None:
         try:
             with self._changing:
-                for old in self.paths()[:-KEPT]:
-                    old.unlink()
+                for age, path in enumerate(reversed(self.paths())):
+                    if age >= KEPT or _index_of(path) < min_index:
+                        path.unlink()
                 sync_directory(self.directory)
         except OSError as error:
             raise from_os_error("removing old snapshots in", self.directory, error) from error
+
+
+def _index_of(path: Path) -> int:
+    return int(path.stem.removeprefix("snapshot-"))
 
 
 class _Header(msgspec.Struct, frozen=True):

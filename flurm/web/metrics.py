@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 from actors.environment import ControllerEnvironment, ControllerSystem
 from actors.net.munge_service import MungeService
 from actors.published import Published
+from actors.replicas.comparison import Agreement
 from flurm.bridge import rights
 from flurm.bridge.context import Context
 from flurm.core.jobs.arrays import how_many
@@ -52,6 +53,7 @@ class TreeCollector(Collector):
         yield from _protocol(self._system.env)
         yield from _munge(self._system.env.munge)
         yield from _consensus(published)
+        yield from _replica(env)
         yield from _storage(published)
         yield from _tree(self._system)
         yield from _controller(self._system.env)
@@ -231,6 +233,17 @@ def _consensus(published: Published) -> Iterator[Metric]:
     silence_s = status.longest_silence_ms / 1000
     what = "Longest time between two messages of the leader that is followed"
     yield GaugeMetricFamily("flurm_consensus_longest_silence_seconds", what, silence_s)
+
+
+def _replica(env: ControllerEnvironment) -> Iterator[Metric]:
+    comparison = env.published.comparison
+    about = "Whether a majority of the controllers has another state than this one"
+    yield GaugeMetricFamily("flurm_state_diverged", about, int(env.published.is_diverged))
+    about = "Whether the states of the controllers differ and no majority agrees"
+    yield GaugeMetricFamily("flurm_state_disputed", about, int(comparison.agreement is Agreement.DISPUTED))
+    yield GaugeMetricFamily("flurm_state_compared_index", "Log index of the latest state comparison", comparison.index)
+    repairs = env.verifier.repairs if env.verifier is not None else 0
+    yield CounterMetricFamily("flurm_state_repairs", "Times that a diverged state was replaced", repairs)
 
 
 def _storage(published: Published) -> Iterator[Metric]:

@@ -57,7 +57,12 @@ STORY = (
     Fault(at_s=12, kind="said", target="c1"),
 )
 """What else happens, so that there are messages that only then are sent."""
-LEFT_OUT = {"flurm_prometheus_exporter", *tree.below("flurm_accounting_sup"), *tree.below("flurm_federation_sup")}
+LEFT_OUT = {
+    "flurm_prometheus_exporter",
+    "flurm_replica_checker",
+    *tree.below("flurm_accounting_sup"),
+    *tree.below("flurm_federation_sup"),
+}
 ALWAYS = {tree.ROOT, *tree.PARENT} - LEFT_OUT - set(tree.CHILDREN["flurm_sched_plugin_sup"])
 """The processes that every simulated controller has; policies are started by the one in charge."""
 SNAPSHOT_EVERY = 10
@@ -72,6 +77,8 @@ SAID = (
     ("cast", "flurm_consensus", v.ChunkStored(0, 0)),
     ("cast", "flurm_consensus", v.ChunkFailed(0, 0)),
     ("cast", "flurm_state_manager", TakeSnapshot(0)),
+    ("cast", "flurm_state_manager", m.DivergenceChanged()),
+    ("call", "flurm_state_manager", m.Reload()),
     ("info", "flurm_state_manager", "snapshot again"),
     ("info", "flurm_state_manager", "checkpoint"),
     ("info", "flurm_job_manager", m.NodeRequest(c.UpdateNode(now_s=0, user_id=ROOT, names="n1"), None)),

@@ -48,10 +48,12 @@ TREE = msgspec.structs.replace(
     children=tuple(
         Child(each.id, METRICS) if each.id == "flurm_metrics_sup" else each
         for each in flurm_sup.SPEC.children
-        if each.id not in ("flurm_accounting_sup", "flurm_federation_sup")
+        if each.id not in ("flurm_accounting_sup", "flurm_federation_sup", "flurm_replica_checker")
     ),
 )
-"""The controller's tree, but for HTTP, the books and siblings, which need sockets and a database."""
+"""The controller's tree, but for HTTP, the books and siblings, which need sockets and a database.
+
+The replica checker is left out too: here a diverged state must fail the run, and must not be repaired."""
 HANDLERS, HANDLERS_MAX = 4, 64
 
 

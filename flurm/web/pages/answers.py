@@ -57,6 +57,8 @@ async def form(site: Site, request: Request, target: str) -> Response:
 async def _answer(site: Site, request: Request, make: Callable[[Visit], Awaitable[Response]]) -> Response:
     visit = await anyio.to_thread.run_sync(_visit, site, request)
     try:
+        if site.system.env.published.is_diverged and site.shown_to is None:
+            raise Trouble(503, "This controller's state is being repaired", "Use another controller meanwhile.")
         return await make(visit)
     except TurnedDown as refusal:
         trouble = Trouble(503, "The controller cannot answer now", str(refusal))

@@ -1,0 +1,118 @@
+"""Replacement of a diverged controller's state with the state of a controller from the agreeing majority.
+
+The Raft log and the vote of the diverged controller stay untouched, so it remains a full voter during the repair. It
+fetches the current state of a peer, waits until it has applied the same log index, and makes that state its only
+snapshot. The state manager then reloads the snapshot and replays the entries that follow it.
+"""
+
+from __future__ import annotations
+
+import threading
+import zlib
+from pathlib import Path
+
+import msgspec
+
+from actors.net.peers import Peers
+from actors.surroundings import Surroundings
+from flurm.core import snapshot
+from flurm.raft.records import Configuration
+from flurm.storage import diverged
+
+__all__ = ["CALL", "RepairFailed", "StateSender", "replace_state"]
+
+CALL = "state for repair"
+CHUNK_BYTES = 1 << 20
+CHUNK_TIMEOUT_S = 120.0
+CATCH_UP_TIMEOUT_S = 30.0
+POLL_S = 0.02
+
+
+class RepairFailed(Exception):
+    """This attempt to repair the state cannot succeed. A later one may."""
+
+
+class ChunkRequest(msgspec.Struct, frozen=True):
+    """Offset 0 starts the transfer of a state at `index` or later. Other offsets continue that of exactly `index`."""
+
+    index: int
+    offset: int = 0
+
+
+class Chunk(msgspec.Struct, frozen=True):
+    """Part of the compressed state after the log entry (`index`, `term`). `size` is the length of all parts."""
+
+    index: int
+    term: int
+    configuration: Configuration | None
+    size: int
+    data: bytes
+
+
+class StateSender:
+    """Serves the state of this controller to diverged peers. It holds at most one encoded state for each peer."""
+
+    def __init__(self, env: Surroundings) -> None:
+        self._env = env
+        self._transfers: dict[str, Chunk] = {}
+        self._encoding = threading.Lock()
+
+    def chunk(self, peer: str, payload: bytes) -> bytes:
+        """Answer an encoded ChunkRequest, which may take seconds. Raises RepairFailed, msgspec.DecodeError."""
+        request = msgspec.msgpack.decode(payload, type=ChunkRequest)
+        if self._env.published.is_diverged:
+            raise RepairFailed("the state of this controller has diverged too")
+        whole = self._transfers.pop(peer, None)
+        if request.offset == 0:
+            whole = self._encode_state(request.index)
+        elif whole is None or whole.index != request.index:
+            raise RepairFailed(f"no transfer of the state at log index {request.index} is in progress")
+        end = request.offset + CHUNK_BYTES
+        if end < whole.size:
+            self._transfers[peer] = whole
+        return msgspec.msgpack.encode(msgspec.structs.replace(whole, data=whole.data[request.offset : end]))
+
+    def _encode_state(self, min_index: int) -> Chunk:
+        _wait_until_applied(self._env, min_index)
+        with self._encoding:
+            applied, compressor = self._env.published.applied, zlib.compressobj(level=1)
+            data = b"".join([*map(compressor.compress, snapshot.parts(applied.cluster)), compressor.flush()])
+        return Chunk(applied.index, applied.term, applied.configuration, len(data), data)
+
+
+def replace_state(env: Surroundings, peers: Peers, source: str) -> Path:
+    """Make the state of `source` the only snapshot on disk, and return the directory with the files it replaces.
+
+    Raises RepairFailed, PeerError, StorageError.
+    """
+    try:
+        whole = _fetch(peers, source, env.published.applied.index)
+        content = zlib.decompress(whole.data)
+        snapshot.load(content)
+    except (zlib.error, msgspec.DecodeError) as error:
+        raise RepairFailed(f"the state of {source} cannot be read: {error}") from error
+    _wait_until_applied(env, whole.index)
+    kept = diverged.keep(env.store, env.config.cluster_name, env.published.state)
+    for outbox in env.outboxes:
+        outbox.save(whole.index)
+    env.store.replace_snapshots(whole.index, whole.term, content, whole.configuration)
+    return kept
+
+
+def _fetch(peers: Peers, source: str, index: int) -> Chunk:
+    data = bytearray()
+    while True:
+        request = msgspec.msgpack.encode(ChunkRequest(index, len(data)))
+        chunk = msgspec.msgpack.decode(peers.call(source, CALL, request, CHUNK_TIMEOUT_S), type=Chunk)
+        index = chunk.index
+        data += chunk.data
+        if len(data) >= chunk.size or not chunk.data:
+            return msgspec.structs.replace(chunk, data=bytes(data))
+
+
+def _wait_until_applied(env: Surroundings, index: int) -> None:
+    deadline_s = env.clock.monotonic() + CATCH_UP_TIMEOUT_S
+    while env.published.applied.index < index:
+        if env.clock.monotonic() > deadline_s:
+            raise RepairFailed(f"{env.config.member_name} has not applied log index {index} in time")
+        env.clock.sleep(POLL_S)

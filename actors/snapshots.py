@@ -1,0 +1,54 @@
+"""Writing the applied state to disk as a Raft snapshot.
+
+The state manager does this at intervals. A controller also does it when it stops and before it loads another release,
+so that the next release starts from the state itself and does not have to derive it from the log.
+"""
+
+from __future__ import annotations
+
+import structlog
+
+from actors.published import Applied
+from actors.surroundings import Surroundings
+from flurm.core import snapshot
+from flurm.storage.errors import StorageError
+from flurm.threads import begun
+
+__all__ = ["snapshot_now", "write_snapshot"]
+
+TIMEOUT_S = 20.0
+
+log = structlog.get_logger(__name__)
+
+
+def write_snapshot(env: Surroundings, applied: Applied) -> None:
+    """Write a snapshot and compact the log. This blocks on the disk. Raises StorageError, OSError."""
+    for outbox in env.outboxes:
+        outbox.save(applied.index)
+    content = snapshot.parts(applied.cluster)
+    env.store.take_snapshot(applied.index, applied.term, content, env.published.log_writer, applied.configuration)
+
+
+def snapshot_now(env: Surroundings, *, is_stopped: bool = False) -> None:
+    """Write a snapshot of the current state, unless there is one already or the state has diverged.
+
+    A failure is only logged. The log still holds everything, and a full or frozen disk must not prevent a stop or an
+    upgrade. `is_stopped` says that the supervision tree has ended, and with it the writer that would compact the log.
+    """
+
+    def write() -> None:
+        applied = env.published.applied
+        if env.published.is_diverged or applied.index <= env.store.snapshots.newest_index():
+            return
+        write_snapshot(env, applied)
+        log.info("snapshot taken", index=applied.index)
+        if is_stopped and env.published.log_writer is None:
+            env.store.segments.truncate_prefix(env.store.snapshots.oldest_index())
+
+    try:
+        begun("takes a snapshot", write).result(TIMEOUT_S)
+    except TimeoutError:
+        log.error("snapshot timed out; the next start replays the log", timeout_s=TIMEOUT_S)
+    except Exception as error:
+        is_bug = not isinstance(error, StorageError | OSError)
+        log.error("snapshot failed; the next start replays the log", reason=str(error), exc_info=is_bug)
