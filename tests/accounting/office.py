@@ -104,7 +104,7 @@ class Office(Sandbox):
             self.write("/etc/slurm/slurmdbd.conf", DBD_CONF + "\n".join([*more, ""]), mode=0o600)
             self.write(DBD_ENV["FLURM_CONF"], f'[flurm]\nmunge_key = "{MUNGE_KEY}"\nstate_dir = "{CLUSTER_DIR}/own"\n')
             self.start_keeper(cast.keeper)
-            self.does("sacctmgr -i add cluster testc")
+            self.does("sacctmgr -nP list cluster format=cluster | grep -qx testc || sacctmgr -i add cluster testc")
         if cast.controller or is_embedded:
             self._start_cluster(self.nodes if cast.controller else ())
 

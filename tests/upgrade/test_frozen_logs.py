@@ -1,0 +1,44 @@
+"""The logs of every frozen machine version still give the replies and the states that they gave when recorded."""
+
+import functools
+from typing import get_args
+
+import pytest
+
+from flurm.core import apply, commands, machine
+from flurm.core.effects import Rejected
+from flurm.core.outcome import Outcome
+from tests.upgrade.frozen import corpus, directory_of, frozen_versions
+
+
+@functools.lru_cache(maxsize=1)
+def logs_of(version):
+    return corpus.read(directory_of(version))
+
+
+def test_every_machine_version_is_frozen():
+    # The corpus of version 2 holds the logs of version 1 too.
+    assert [1, *frozen_versions()] == sorted(machine.VERSIONS), "run `python -m tests.upgrade.frozen`"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("version", frozen_versions())
+def test_replay_gives_the_recorded_replies_and_states(version):
+    differences = [found for log in logs_of(version) if (found := corpus.first_difference(log, version))]
+    advice = f"{len(differences)} logs replay differently. A change to `apply` needs a new machine version."
+    assert not differences, "\n".join([advice, *differences[:5]])
+
+
+def test_corpus_has_every_command_accepted_and_rejected():
+    steps = (step for log in logs_of(frozen_versions()[-1]) for step in log.steps)
+    recorded = {(type(commands.decode(step.command)), isinstance(step.reply, Rejected)) for step in steps}
+    kinds = get_args(commands.AnyCommand)
+    expected = {(kind, False) for kind in kinds} | {(kind, True) for kind in kinds if "Rejected" in kind.__doc__}
+    assert expected - recorded == set()
+
+
+def test_changed_rule_is_detected(monkeypatch):
+    monkeypatch.setitem(apply.RULES, commands.LaunchDone, lambda cluster, _: Outcome(cluster))
+    version = frozen_versions()[-1]
+    difference = next(filter(None, (corpus.first_difference(log, version) for log in logs_of(version))))
+    assert "gives another state: {'type': 'LaunchDone'" in difference
