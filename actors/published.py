@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
+import msgspec
+
 from actors.messages import Snapshots
 from actors.replicas.comparison import Agreement, Comparison
 from flurm.bridge.federation.contacts import Contact
@@ -83,7 +85,7 @@ class Clocks(NamedTuple):
         return self.ahead_s + (0 if self.origin_s is None else max(0, int(origin_s - self.origin_s)))
 
 
-class Applied(NamedTuple):
+class Applied(msgspec.Struct, frozen=True):
     """The state after one log entry, with the Raft membership at that entry: everything that a snapshot holds."""
 
     cluster: Cluster

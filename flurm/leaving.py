@@ -30,14 +30,9 @@ def leave(config: Config, members: Members, listener: Listener) -> None:
         log.exception("not left in order")
 
 
-def step_down(config: Config, members: Members) -> None:
-    """Transfer leadership to the most suitable voter, if this controller is the leader."""
+def _leave(config: Config, members: Members, listener: Listener) -> None:
     successor = members.hand_over(config.raft_election_timeout[1] / 1000 + MARGIN_S)
     if successor is not None:
         log.info("leadership handed over", to=successor)
-
-
-def _leave(config: Config, members: Members, listener: Listener) -> None:
-    step_down(config, members)
     if not listener.leave(ANSWERS_S):
         log.warning("clients left without an answer", waited_s=ANSWERS_S, incomplete=listener.waiting())

@@ -40,7 +40,6 @@ from flurm.config.addresses import uses_ipv6
 from flurm.console import fleet
 from flurm.console.clocks import ClockWatch
 from flurm.console.fleet import Fleet
-from flurm.leaving import step_down
 from flurm.raft.events import Received
 from flurm.raft.messages import Message
 from flurm.threads import helper
@@ -90,9 +89,7 @@ class Peering:
         """Begin to talk to the others, on behalf of this system."""
         self._system = system
         self.peers.knows_members = lambda: system.env.published.consensus is not None
-        system.env.verifier = verifier.ReplicaVerifier(
-            system, self.peers, lambda: step_down(system.env.config, Members(system))
-        )
+        system.env.verifier = verifier.ReplicaVerifier(system, self.peers, Members(system).hand_over)
         self.peers.start()
 
     def watch(self) -> None:

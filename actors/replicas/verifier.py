@@ -40,6 +40,7 @@ IDLE_REST_FACTOR = 20
 """Digests of an idle log are at least this many times their own duration apart."""
 MAX_IDLE_REST_S = 60.0
 MIN_REPAIR_DELAY_S, MAX_REPAIR_DELAY_S = 5.0, 600.0
+STEP_DOWN_TIMEOUT_S = 30.0
 RELOAD_TIMEOUT_S = 300.0
 
 log = structlog.get_logger(__name__)
@@ -51,10 +52,10 @@ class ReplicaVerifier:
     Args:
         system: The running controller.
         peers: The connections to the other controllers.
-        step_down: Transfers leadership if this controller is the leader.
+        step_down: Transfers leadership if this controller is the leader. Its argument is a timeout in seconds.
     """
 
-    def __init__(self, system: SystemPort[Any], peers: Peers, step_down: Callable[[], object]) -> None:
+    def __init__(self, system: SystemPort[Any], peers: Peers, step_down: Callable[[float], object]) -> None:
         self._system, self._peers, self._step_down = system, peers, step_down
         self._env: Surroundings = system.env
         self._sender = repair.StateSender(self._env)
@@ -103,7 +104,7 @@ class ReplicaVerifier:
                 digests = {peer: self._digests_of(peer) for peer in others}
             self._update_status(compare(member, digests | {member: self._digests}, members))
             if self._env.published.is_diverged:
-                self._step_down()
+                self._step_down(STEP_DOWN_TIMEOUT_S)
                 if self._needs_repair and self._env.clock.monotonic() >= self._next_repair_s:
                     self._repair()
 

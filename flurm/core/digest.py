@@ -102,7 +102,7 @@ def _table_changes(old: Map[Any, Any], new: Map[Any, Any]) -> Iterator[tuple[int
 
 def canonical(value: Any) -> Any:
     """Convert a stored value to built-in types, such that equal values have the same msgpack encoding."""
-    kind = type(value)
+    kind: type = type(value)
     if kind in _ALREADY_CANONICAL and (kind is not int or value <= _MAX_MSGPACK_INT):
         return value
     return _converter(kind)(value)

@@ -14,86 +14,92 @@ from flurm.core.jobs import submission
 from flurm.core.outcome import Outcome
 from tests.core.world import World
 
+NEXT = machine.supported()[1] + 1
+
 
 def test_every_command_has_a_rule():
     assert set(RULES) == set(typing.get_args(c.AnyCommand))
 
 
 def submit_nicely(cluster, command):
-    """A made-up version 3: every job is submitted with a nice value."""
+    """A made-up next version: every job is submitted with a nice value."""
     return submission.submit(cluster, msgspec.structs.replace(command, spec=command.spec.with_(nice=7)))
 
 
 def close_the_queue(cluster):
-    return cluster.with_(closed="version 3 begins with a closed queue")
+    return cluster.with_(closed="migrated")
 
 
 @pytest.fixture
-def version_3(monkeypatch):
-    monkeypatch.setitem(machine.VERSIONS, 3, machine.Version({c.SubmitJob: submit_nicely}))
+def next_version(monkeypatch):
+    monkeypatch.setitem(machine.VERSIONS, NEXT, machine.Version({c.SubmitJob: submit_nicely}))
 
 
 def nice(world):
     return [world.cluster.jobs[job_id].spec.nice for job_id in sorted(world.cluster.jobs)]
 
 
-@pytest.mark.usefixtures("version_3")
+@pytest.mark.usefixtures("next_version")
 def test_a_new_rule_counts_from_the_switch_on_and_never_before():
     world = World()
     world.submit()
-    world.cluster = machine.switch(world.cluster, 3)
+    world.cluster = machine.switch(world.cluster, NEXT)
     world.submit()
     world.submit()
     assert nice(world) == [0, 7, 7]
 
 
-@pytest.mark.usefixtures("version_3")
+@pytest.mark.usefixtures("next_version")
 def test_a_log_with_the_switch_in_its_middle_gives_the_same_state_each_time_and_from_a_snapshot():
     world = World()
     begun = world.cluster
     at = len(world.log)
     world.submit()
-    snapshotted = snapshot.dump(machine.switch(world.cluster, 3))
-    world.cluster = machine.switch(world.cluster, 3)
+    snapshotted = snapshot.dump(machine.switch(world.cluster, NEXT))
+    world.cluster = machine.switch(world.cluster, NEXT)
     world.submit()
     world.schedule()
     first, *rest = world.log[at:]
 
-    again = machine.switch(apply(begun, c.decode(c.encode(first))).cluster, 3)
+    again = machine.switch(apply(begun, c.decode(c.encode(first))).cluster, NEXT)
     restored = snapshot.load(snapshotted)
     for command in rest:
         again = apply(again, c.decode(c.encode(command))).cluster
         restored = apply(restored, c.decode(c.encode(command))).cluster
     assert snapshot.dump(again) == snapshot.dump(restored) == snapshot.dump(world.cluster)
-    assert again.machine_version == 3
+    assert again.machine_version == NEXT
 
 
 def test_a_rule_of_an_earlier_version_counts_until_a_later_one_replaces_it(monkeypatch):
-    monkeypatch.setitem(machine.VERSIONS, 3, machine.Version({c.SubmitJob: submit_nicely}))
-    monkeypatch.setitem(machine.VERSIONS, 4, machine.Version({c.Wake: lambda cluster, _: Outcome(cluster)}))
+    monkeypatch.setitem(machine.VERSIONS, NEXT, machine.Version({c.SubmitJob: submit_nicely}))
+    monkeypatch.setitem(machine.VERSIONS, NEXT + 1, machine.Version({c.Wake: lambda cluster, _: Outcome(cluster)}))
     world = World()
-    world.cluster = machine.switch(world.cluster, 4)
+    world.cluster = machine.switch(world.cluster, NEXT + 1)
     world.submit()
     assert nice(world) == [7]
 
 
 def test_a_switch_turns_the_state_over_through_every_version_between(monkeypatch):
-    monkeypatch.setitem(machine.VERSIONS, 3, machine.Version(migrate=close_the_queue))
-    monkeypatch.setitem(machine.VERSIONS, 4, machine.Version(migrate=lambda cluster: cluster.with_(fingerprint="4")))
-    after = machine.switch(World().cluster, 4)
-    assert (after.closed, after.fingerprint) == ("version 3 begins with a closed queue", "4")
+    monkeypatch.setitem(machine.VERSIONS, NEXT, machine.Version(migrate=close_the_queue))
+    monkeypatch.setitem(
+        machine.VERSIONS, NEXT + 1, machine.Version(migrate=lambda cluster: cluster.with_(fingerprint="4"))
+    )
+    after = machine.switch(World().cluster, NEXT + 1)
+    assert (after.closed, after.fingerprint) == ("migrated", "4")
 
 
-@pytest.mark.usefixtures("version_3")
+@pytest.mark.usefixtures("next_version")
 def test_a_second_switch_to_the_same_version_changes_nothing():
-    once = machine.switch(World().cluster, 3)
-    assert machine.switch(once, 3) is once
-    assert machine.switch(once, 2) is once
+    once = machine.switch(World().cluster, NEXT)
+    assert machine.switch(once, NEXT) is once
+    assert machine.switch(once, NEXT - 1) is once
 
 
 def test_a_version_that_this_release_does_not_know_is_refused_and_named():
-    with pytest.raises(machine.Unsupported, match="at version 3, this release knows 1 to 2: run a newer release"):
-        machine.switch(World().cluster, 3)
+    with pytest.raises(
+        machine.Unsupported, match=f"at version {NEXT}, this release knows 1 to {NEXT - 1}: run a newer"
+    ):
+        machine.switch(World().cluster, NEXT)
     with pytest.raises(machine.Unsupported, match="at version 1, this release knows 2 to 3: run a release between"):
         machine.check(1, (2, 3))
 

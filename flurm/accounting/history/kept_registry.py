@@ -86,4 +86,4 @@ def change(database: Database, based_on: int, rows: Iterable[Row], reports: Sequ
 
 def _written(row: Row) -> dict[str, object]:
     digest = hashlib.sha256(row.key.encode()).hexdigest()
-    return {"kind": type(row).__name__, "digest": digest, "record": msgspec.json.encode(row).decode()}
+    return {"kind": row.__struct_config__.tag, "digest": digest, "record": msgspec.json.encode(row).decode()}

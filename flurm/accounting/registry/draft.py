@@ -91,7 +91,7 @@ class Draft:
         """Put a row there with these values, and note what is new in it."""
         new = {name: value for name, value in values.items() if getattr(row, name) != value}
         self.put(row.with_(**new))
-        own = {type(row).__name__.lower(): row.key}
+        own = {str(row.__struct_config__.tag).lower(): row.key}
         self.note(
             action,
             " ".join(row.key.split()),

@@ -246,7 +246,7 @@ class SimStore(Store):
         index: int,
         term: int,
         chunks: Iterable[bytes],
-        writer: LogWriter,
+        writer: LogWriter | None,
         configuration: Configuration | bytes | None = None,
     ) -> None:
         self.disk.wait()
