@@ -30,6 +30,7 @@ from flurm.keepalive import keep_alive
 from flurm.net.persistent import TurnedDown
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
 from protocol.auth import CredentialError
+from protocol.auth.authority import AccessDenied
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import DecodeError, EncodeError
@@ -81,6 +82,8 @@ def _opened(server: PersistServer, arrival: Arrival, env: AccountingEnvironment)
         uid = env.authority.identify(opening.frame, time.time(), arrival.peer[0]).uid
     except DecodeError as error:
         raise TurnedDown(errno.EINVAL, f"That opens no connection for accounting: {error}") from error
+    except AccessDenied as error:
+        raise TurnedDown(Errno.ESLURM_ACCESS_DENIED) from error
     except CredentialError as error:
         raise TurnedDown(Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR) from error
     if env.accounts is None or server.form is not env.accounts.form:

@@ -57,7 +57,7 @@ from flurm.raft.effects import Reject, RejectReason
 from flurm.storage.errors import StorageError, StorageFull
 from flurm.threads import step_aside
 from protocol.auth import CredentialError, Identity, credential_id
-from protocol.auth.authority import identified
+from protocol.auth.authority import AccessDenied, identified
 from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame
@@ -149,7 +149,9 @@ class Service:
         try:
             return self._authority.identify(frame, self._clock.time(), peer[0])
         except CredentialError as error:
-            reply = self._framer.return_code(frame, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
+            is_denied = isinstance(error, AccessDenied)
+            number = Errno.ESLURM_ACCESS_DENIED if is_denied else Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR
+            reply = self._framer.return_code(frame, number)
             raise Refusal(type(error).__name__, str(error), reply) from error
 
     def admit(self, arrival: Arrival, exchange: Exchange) -> bool:

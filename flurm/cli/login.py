@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import click
 
@@ -21,7 +22,10 @@ from flurm.client.login import SHORTENED, NoToken, granted_lifespan_s, lifespan_
 from flurm.client.texts import span
 from flurm.config.addresses import is_loopback, named_to_others
 from flurm.config.nearby import USERS_SOCKET
+from flurm.config.personal import personal_owner, trusted_uids
 from flurm.config.records import Config, bracketed
+from flurm.net.hosts import LOCALHOST
+from flurm.net.listeners import listener_uids
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
 
@@ -34,7 +38,7 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
     """Print a link that opens the web page in your name, to submit, follow and cancel jobs there."""
     with everyday.cluster(config_path) as controller:
         config, seconds = controller.config, 60 * (minutes or 0) or lifespan_s(controller.config)
-        page = url or (_page_of(controller) if config.http_port else _page_nearby(config))
+        page = url or _verified(_page_of(controller) if config.http_port else _page_nearby(config), config)
         try:
             token = login_token(
                 lambda asked: controller.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, asked), config, seconds
@@ -51,6 +55,31 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
     if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
         port = config.http_port
         everyday.say(f"the page is served to its own host; from another: ssh -L {port}:localhost:{port} {host}")
+
+
+def _verified(page: str, config: Config) -> str:
+    """Return the URL to print. Raises ClickException if a controller on this host is not the one that serves it."""
+    if personal_owner(config) is not None:
+        # Browsers try ::1 first for localhost, and another user can start to listen there at any time.
+        page = page.replace("//localhost:", f"//{LOCALHOST}:", 1)
+    is_beside_file = config.slurm_conf is not None and not config.http_port
+    state_dir = Path(config.slurm_conf or "").resolve().parent if is_beside_file else Path(config.state_dir)
+    try:
+        owner = (state_dir / USERS_SOCKET).lstat().st_uid
+        status = ask(config, "/api/status", door=state_dir / USERS_SOCKET)
+    except (OSError, NotRunning, NotYours):
+        if (personal := personal_owner(config)) is None:
+            return page  # The controller is on another host.
+        owner, status = personal, {}
+    url = urlsplit(page)
+    addresses = {"localhost": [LOCALHOST, "::1"], LOCALHOST: [LOCALHOST]}.get(url.hostname or "", [])
+    listeners = {uid for each in addresses for uid in listener_uids(each, url.port or 80)}
+    if status.get("page", page) is None or listeners - trusted_uids(config, owner):
+        raise click.ClickException(
+            f"no login link: the controller does not serve {page}, or another user's program listens there too; "
+            "free the port or change http_port, then restart the controller"
+        )
+    return page
 
 
 def _page_of(controller: Controller) -> str:
@@ -70,6 +99,8 @@ def _page_nearby(config: Config) -> str:
     with contextlib.suppress(OSError, NotRunning, NotYours):
         if door.lstat().st_uid == file.stat().st_uid:
             status = ask(config, "/api/status", door=door)
+            if "error" in status:
+                raise click.ClickException(status["error"])
             if page := page_of(status):
                 return page
             raise click.ClickException("this cluster serves no page: its http_port is 0, or another program has it")

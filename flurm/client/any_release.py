@@ -195,7 +195,7 @@ class AnyRelease(Controller):
                 try:
                     answer = rpc.call(
                         address, MessageType.REQUEST_PING, None, version=version, signer=self.signer,
-                        timeout_s=self.timeout_s, connect_s=self.config.tcp_timeout or None,
+                        timeout_s=self.timeout_s, connect_s=self.config.tcp_timeout or None, check=self.check_server,
                     )  # fmt: skip
                 except (rpc.Unreachable, ProtocolError) as error:
                     if _has_hung_up(error):

@@ -11,6 +11,7 @@ submission that may have been seen goes to nobody else.
 from __future__ import annotations
 
 import copy
+import socket
 import sys
 import time
 from collections.abc import Sequence
@@ -20,6 +21,7 @@ from flurm.client.credentials import own_credentials
 from flurm.client.errors import STANDBY, CommandError, NotSetUp, Refused
 from flurm.config import Config, ConfigError
 from flurm.config.nearby import load_nearest
+from flurm.config.personal import ForeignListener, check_server
 from flurm.core.records.case import lowered
 from flurm.net.rpc import NotConnected, Unreachable, send
 from protocol.auth import FrameSigner, JwtSigner, Signer
@@ -85,6 +87,11 @@ class Controller:
             self.names = [host for host, _ in self.addresses]
         self.cluster = name
 
+    def check_server(self, connection: socket.socket) -> None:
+        """Raise OSError if another user has taken a port of this personal cluster."""
+        if not self.is_remote and self.config.state_dir:
+            check_server(self.config, connection)
+
     def prefer(self, version: int) -> None:
         """Ask in this version at least from now on, where it is known to be understood: here it never is."""
 
@@ -121,13 +128,15 @@ class Controller:
         for each in order:
             try:
                 request = unanswered or make_request(msg_type, record, version, self.signer, time.time())
-                answer = send(each, request, timeout_s=self.timeout_s)
+                answer = send(each, request, timeout_s=self.timeout_s, check=self.check_server)
             except EncodeError as error:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
             except (Unreachable, ProtocolError) as error:
                 self.is_silent = True
                 self.failed.add(each)
                 self._has_failed(each, error)
+                if isinstance(error.__cause__, ForeignListener) and len(self.addresses) == 1:
+                    raise NotSetUp(str(error)) from error
                 if not isinstance(error, NotConnected):
                     unanswered = request
                     is_late |= isinstance(error.__cause__, TimeoutError)

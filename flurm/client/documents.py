@@ -46,6 +46,7 @@ class Printer:
         if (version := versions.NEWEST if named == "latest" else versions.BY_NAME.get(named)) is None:
             raise CommandError(f"{program}: error: no version {named}: there are {', '.join(VERSIONS)}, latest")
         self._call = Call(version, controller.config, self._ask, controller.signer)
+        self._call.check_server = controller.check_server
 
     def answer(self, path: str, query: Mapping[str, Any] | None = None, name: str | None = None) -> int:
         """Print what a GET of this path below /slurm/VERSION/ gives; the exit status. A name that nothing has is no

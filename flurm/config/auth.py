@@ -105,6 +105,7 @@ def authority_of(
         user_claim=config.jwt_user_claim,
         user_ids=user_ids,
         privileged_uids=frozenset((0, own_uid, slurm_user_uid)),
+        privileged_only=config.owner_only,
         replay_cache=replay_cache,
     )
 

@@ -98,6 +98,8 @@ class _Loader:
             base["slurm"] = dict(base.get("slurm", {})) | texts
             base |= slurm_table.own_settings(texts)
         base |= self._patience(base, given) | self._directories(base, site)
+        slurm_user = base["slurm_user"] if site or "slurm_user" in given else None
+        base.setdefault("owner_only", _is_personal(self.machine, slurm_user))
         base["slurmd"] = self._slurmd(base)
         base["controllers"] = self._controllers(base, site)
         base |= {"source": None if self.file.name == "defaults" else self.file.name}
@@ -370,6 +372,11 @@ class _Loader:
             if partition is not None and config.node(own) is not None and own not in partition.nodes:
                 told = f"{own} is configured as a node, so this counts for nothing: name it in nodes of the partition"
                 self.warnings.append(str(self.file.error(told, at, name)))
+
+
+def _is_personal(machine: Machine, slurm_user: str | None) -> bool:
+    """Return whether FLURM is run by an ordinary user whom the configuration does not name as SlurmUser."""
+    return machine.ordinary_uid is not None and slurm_user not in (machine.user, str(machine.ordinary_uid))
 
 
 def _machine_defaults(machine: Machine) -> dict[str, Any]:

@@ -8,6 +8,7 @@ import os
 import platform
 import pwd
 import re
+import sys
 from pathlib import Path
 
 import msgspec
@@ -15,6 +16,7 @@ import psutil
 
 from flurm.portable.machine import disk_mib, usable_cpus
 
+_FIRST_USER_UID = 500 if sys.platform == "darwin" else 1000
 _TOPOLOGY = "/sys/devices/system/cpu/cpu{}/topology/{}"
 _NO_PART_OF_A_NAME = re.compile(r"""[\s"'()\[\],=#\\\udc80-\udcff]+""")
 """What a host may have in its name, as in `(none)` or `Ada's Mac`, and neither a host list nor a slurm.conf."""
@@ -33,6 +35,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     user: str = "root"
     is_root: bool = True
     state_home: str = "/root/.local/state"
+    ordinary_uid: int | None = None
+    """The uid of `user`, unless that is root or a service account."""
 
 
 def this_machine() -> Machine:
@@ -49,8 +53,21 @@ def this_machine() -> Machine:
         tmp_disk_mib=disk_mib("/tmp"),  # noqa: S108 TmpFS as Slurm has it
         user=_user_name(uid),
         is_root=uid == 0,
+        ordinary_uid=uid if is_ordinary_user(uid) else None,
         state_home=os.environ.get("XDG_STATE_HOME") or f"{_home().rstrip('/')}/.local/state",
     )
+
+
+def is_ordinary_user(uid: int) -> bool:
+    """Return whether a uid is neither root nor a service account, which has a system uid or no login shell."""
+    if uid < _FIRST_USER_UID:
+        return False
+    try:
+        entry = pwd.getpwuid(uid)
+    except KeyError:
+        return True
+    # The account nobody has no login shell, but it is not dedicated to any service.
+    return entry.pw_name == "nobody" or Path(entry.pw_shell).name not in ("nologin", "false")
 
 
 def _home() -> str:

@@ -167,6 +167,9 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     http_host: str = ""
     http_port: int = 9090
     http_local_login: bool = True
+    http_allowed_hosts: tuple[str, ...] = ()
+    owner_only: bool = False
+    """Whether the daemons serve only their own user, SlurmUser and root."""
     controllers: tuple[ControllerAddress, ...] = ()
 
     state_dir: str = ""

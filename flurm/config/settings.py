@@ -41,6 +41,8 @@ CLUSTER = (
     Key("http_host", v.text, restart=True),
     Key("http_port", v.integer(0, 65535), restart=True),
     Key("http_local_login", v.flag),
+    Key("http_allowed_hosts", v.host_patterns, restart=True),
+    Key("owner_only", v.flag, restart=True),
     Key("state_dir", v.text, restart=True),
     Key("log_dir", v.text, restart=True),
     Key("spool_dir", v.text, restart=True),

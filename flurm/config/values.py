@@ -168,6 +168,14 @@ def strings(value: object) -> tuple[str, ...]:
     raise ValueError("expected a list of names")
 
 
+def host_patterns(value: object) -> tuple[str, ...]:
+    """Parse a list of host names, in which `*.example.org` matches all subdomains and `*` matches any name."""
+    found = strings(value)
+    if not all(re.fullmatch(r"\*|(\*\.)?[\w-]+(\.[\w-]+)*", each, re.ASCII) for each in found):
+        raise ValueError('expected host names without a scheme or port, such as "hpc.example.org" or "*.example.org"')
+    return found
+
+
 def limited_names(value: object) -> tuple[str, ...] | None:
     """A list of names; None where all are meant ("ALL")."""
     found = strings(value)

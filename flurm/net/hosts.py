@@ -5,9 +5,12 @@ from __future__ import annotations
 import contextlib
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-__all__ = ["LOCALHOST", "addresses_of", "connected", "is_address", "own_address"]
+__all__ = ["LOCALHOST", "ServerCheck", "addresses_of", "connected", "is_address", "own_address"]
+
+ServerCheck = Callable[[socket.socket], None]
+"""Inspects a new connection before anything is sent, and raises OSError to reject its server."""
 
 LOCALHOST = "127.0.0.1"
 """Where `localhost` is listened at and found, also where /etc/hosts has only ::1 for it, or nothing."""
@@ -34,7 +37,8 @@ def addresses_of(host: str) -> list[str]:
     if host != "localhost":
         return _looked_up(host)
     with contextlib.suppress(OSError):
-        return list(dict.fromkeys([*_looked_up(host), LOCALHOST]))
+        # The daemons listen on 127.0.0.1, so the same port on ::1 is free for any other user to take.
+        return list(dict.fromkeys([LOCALHOST, *_looked_up(host)]))
     return [LOCALHOST]
 
 
@@ -66,8 +70,19 @@ def _asked_for(host: str) -> list[str]:
     return list(dict.fromkeys(scoped))
 
 
-def connected(addresses: Sequence[str], port: int, timeout_s: float) -> socket.socket:
-    """To the first that takes a connection; each has so long. Raises OSError."""
+def connected(addresses: Sequence[str], port: int, timeout_s: float, check: ServerCheck | None = None) -> socket.socket:
+    """To the first that takes a connection; each has so long. Raises OSError, also if `check` rejects the server."""
+    connection = _connect_to_first(addresses, port, timeout_s)
+    try:
+        if check is not None:
+            check(connection)
+    except OSError:
+        connection.close()
+        raise
+    return connection
+
+
+def _connect_to_first(addresses: Sequence[str], port: int, timeout_s: float) -> socket.socket:
     for each in addresses[:-1]:
         with contextlib.suppress(OSError):
             return socket.create_connection((each, port), timeout=timeout_s)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from flurm.keepalive import keep_alive
+from flurm.net.hosts import ServerCheck, addresses_of, connected
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import FrameSigner
@@ -47,13 +48,14 @@ class Connection:
         version: int = NEWEST,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         source: str = "",
+        check: ServerCheck | None = None,
     ) -> None:
         self._where = "{}:{}".format(*address)
         self._client = PersistClient(
             Form.CONTROLLER if init.persist_type == PersistType.FED else Form.ACCOUNTING, version
         )
         try:
-            self._socket = _socket_to(address, min(timeout_s, DEFAULT_TIMEOUT_S), source)
+            self._socket = _socket_to(address, min(timeout_s, DEFAULT_TIMEOUT_S), source, check)
             keep_alive(self._socket)
         except OSError as error:
             raise Unreachable(f"{self._where}: {error}") from error
@@ -104,15 +106,20 @@ class Connection:
         return event
 
 
-def _socket_to(address: tuple[str, int], timeout_s: float, source: str) -> socket.socket:
-    if source:
+def _socket_to(address: tuple[str, int], timeout_s: float, source: str, check: ServerCheck | None) -> socket.socket:
+    if source and check is None:
         with contextlib.suppress(OSError):  # no way may lead there from that address
             return socket.create_connection(address, timeout_s, (source, 0))
-    return socket.create_connection(address, timeout_s)
+    return connected(addresses_of(address[0]), address[1], timeout_s, check)
 
 
 def connect(
-    addresses: Sequence[tuple[str, int]], cluster: str, signer: FrameSigner, source: str = "", newest: int = NEWEST
+    addresses: Sequence[tuple[str, int]],
+    cluster: str,
+    signer: FrameSigner,
+    source: str = "",
+    newest: int = NEWEST,
+    check: ServerCheck | None = None,
 ) -> Connection:
     """To the first keeper of accounts that answers, in the newest release that it speaks; from the host `source` where
     that can be. Raises as Connection does."""
@@ -121,7 +128,9 @@ def connect(
     for address in addresses:
         for version in sorted((each for each in Version if each <= newest), reverse=True):
             try:
-                return Connection(address, init, signer, version=version, timeout_s=ANSWER_S, source=source)
+                return Connection(
+                    address, init, signer, version=version, timeout_s=ANSWER_S, source=source, check=check
+                )
             except TurnedDown as refusal:
                 if refusal.number in _FINAL or version == OLDEST:
                     raise

@@ -12,6 +12,7 @@ from pathlib import Path
 from flurm.net.hosts import LOCALHOST, addresses_of
 
 __all__ = [
+    "diagnose",
     "families_of",
     "first_free",
     "listening",
@@ -24,8 +25,8 @@ __all__ = [
 
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _ESTABLISHED = 4, 20, 1
-_STATE_AND_UID = struct.Struct("=4xH11xB62xI")
-"""Of the answer: its type, and from an inet_diag_msg these two."""
+_DIAG_REPLY = struct.Struct("=4xH11xB62xII")
+"""Of the answer: its type, and from an inet_diag_msg the state, uid and inode."""
 _TABLE_READINGS = 3
 """It may skip a row while others change."""
 
@@ -122,12 +123,21 @@ def _row_of(family: int, here: tuple[bytes, int], there: tuple[bytes, int]) -> l
 
 def _asked_of_the_kernel(family: int, theirs: tuple[bytes, int], ours: tuple[bytes, int]) -> int | None:
     """By sock_diag(7), where there is that: the table takes long to read, and may skip a row while others change."""
-    ends = struct.pack("!HH16s16s", theirs[1], ours[1], theirs[0], ours[0])
+    state, uid, _ = diagnose(family, theirs, ours)
+    return uid if state == _ESTABLISHED else None
+
+
+def diagnose(family: int, local: tuple[bytes, int], remote: tuple[bytes, int]) -> tuple[int, int, int]:
+    """Return the state, uid and inode of a TCP socket, or of the listener at `local` if there is no such connection.
+
+    Raises OSError, or AttributeError on a system without netlink.
+    """
+    ends = struct.pack("!HH16s16s", local[1], remote[1], local[0], remote[0])
     asked = struct.pack("=BBxxI36sI8s", family, socket.IPPROTO_TCP, 1 << _ESTABLISHED, ends, 0, b"\xff" * 8)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
         kernel.send(struct.pack("=IHHII", 16 + len(asked), _SOCK_DIAG_BY_FAMILY, 1, 0, 0) + asked)
         answer = kernel.recv(1 << 12, socket.MSG_DONTWAIT)
-    kind, state, uid = _STATE_AND_UID.unpack_from(answer.ljust(_STATE_AND_UID.size, b"\0"))
+    kind, state, uid, inode = _DIAG_REPLY.unpack_from(answer.ljust(_DIAG_REPLY.size, b"\0"))
     if kind != _SOCK_DIAG_BY_FAMILY:  # no such connection, or a kernel without the module: it says the same of both
         raise OSError(errno.ENOENT, "not told")
-    return uid if state == _ESTABLISHED else None
+    return state, uid, inode

@@ -7,7 +7,7 @@ import socket
 import time
 from typing import NamedTuple
 
-from flurm.net.hosts import addresses_of, connected
+from flurm.net.hosts import ServerCheck, addresses_of, connected
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import ANY, FrameSigner
 from protocol.codec import decode_body
@@ -58,6 +58,7 @@ def call(
     timeout_s: float = DEFAULT_TIMEOUT_S,
     connect_s: float | None = None,
     limit: int = 1 << 30,
+    check: ServerCheck | None = None,
 ) -> Answer:
     """Send a request, for a peer that runs as `restrict_uid` alone, and wait for its reply.
 
@@ -66,7 +67,7 @@ def call(
     it is broken.
     """
     request = make_request(msg_type, record, version, signer, time.time(), restrict_uid=restrict_uid)
-    return send(address, request, timeout_s=timeout_s, connect_s=connect_s, limit=limit)
+    return send(address, request, timeout_s=timeout_s, connect_s=connect_s, limit=limit, check=check)
 
 
 def send(
@@ -76,6 +77,7 @@ def send(
     timeout_s: float = DEFAULT_TIMEOUT_S,
     connect_s: float | None = None,
     limit: int = 1 << 30,
+    check: ServerCheck | None = None,
 ) -> Answer:
     """As `call`, for a request that is a complete frame already."""
     where = f"{address[0]}:{address[1]}"
@@ -83,7 +85,7 @@ def send(
     try:
         found = addresses_of(address[0])
         deadline_s = time.monotonic() + timeout_s
-        connection = connected(found, address[1], patience_s)
+        connection = connected(found, address[1], patience_s, check)
     except ConnectionRefusedError as error:
         raise NobodyListens(f"{where}: {error}") from error
     except OSError as error:

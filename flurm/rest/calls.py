@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from flurm.config import Config
 from flurm.config.accounting import daemon_addresses, keeper_of
+from flurm.net.hosts import ServerCheck
 from flurm.net.persistent import Connection, connect
 from flurm.rest import versions
 from flurm.rest.kinds import Kind
@@ -39,6 +40,7 @@ class Call:
         self.query: Any = None
         self.body: Any = None
         self._ask = ask
+        self.check_server: ServerCheck | None = None
         self._keeper: Connection | None = None
 
     def ask(self, msg_type: int, record: Record | None = None) -> Any:
@@ -55,7 +57,7 @@ class Call:
     def ask_keeper(self, number: int, record: Record | None = None) -> Any:
         """The answer of whoever keeps accounts; all of one call is one transaction. Raises TurnedDown, Unreachable."""
         if self._keeper is None:
-            self._keeper = connect(self.keepers(), self.config.cluster_name, self.signer)
+            self._keeper = connect(self.keepers(), self.config.cluster_name, self.signer, check=self.check_server)
         return self._keeper.ask(number, record)
 
     def listed(self, number: int, cond: Any) -> list[Any]:

@@ -27,6 +27,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.otp import OtpError
 from flurm.web import console, control, page, rest
+from flurm.web.access import AccessControl, may_view
 from flurm.web.asking import Asker
 from flurm.web.headers import Careful
 from flurm.web.metrics import TreeCollector
@@ -37,7 +38,7 @@ from protocol import native
 def create(system: ControllerSystem) -> Starlette:
     """The application for everybody, over a running system."""
     routes = [*page.routes(system), *_reading(system, Viewer(system, STRANGER)), *rest.routes(system)]
-    return Starlette(routes=routes, middleware=[Middleware(Careful)])
+    return Starlette(routes=routes, middleware=[Middleware(Careful), Middleware(AccessControl, system)])
 
 
 def create_control(system: ControllerSystem) -> Starlette:
@@ -60,7 +61,9 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             state = system.call("flurm_health_checker", "health", 2.0)
         except OtpError as error:
             state = {"status": "unhealthy", "reason": str(error)}
-        return JSONResponse(viewer_of(request).health(state), status_code=200 if state["status"] == "healthy" else 503)
+        is_visible = viewer.is_administrator or may_view(system, request)
+        shown = viewer_of(request).health(state) if is_visible else {"status": state["status"]}
+        return JSONResponse(shown, status_code=200 if state["status"] == "healthy" else 503)
 
     def status() -> dict[str, Any]:
         config, (host, port) = system.env.config, system.env.listener.address

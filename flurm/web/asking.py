@@ -83,7 +83,7 @@ class Asker:
         else:
             raise NoCredential("no token: `flurm scontrol token` gives one")
         peer = THIS_HOST if connected is not None or request.client is None else request.client
-        return cls(system, authority.speaker(holder, named), (peer[0], peer[1]))
+        return cls(system, authority.admit(authority.speaker(holder, named)), (peer[0], peer[1]))
 
     @classmethod
     def known(cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None) -> Asker | None:

@@ -33,7 +33,7 @@ from protocol.auth.tokens import TokenKey, header_of, open_token
 from protocol.constants import AUTH_PLUGIN_JWT, AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, AUTH_PLUGIN_SLURM
 from protocol.frame import AuthSection, Frame
 
-__all__ = ["Authority", "NoneSigner", "UnknownUser", "UserIds", "identified"]
+__all__ = ["AccessDenied", "Authority", "NoneSigner", "UnknownUser", "UserIds", "identified"]
 
 UserIds = Callable[[str], tuple[int, int] | None]
 """uid and gid of a login name, None where there is none."""
@@ -41,6 +41,10 @@ UserIds = Callable[[str], tuple[int, int] | None]
 
 class UnknownUser(CredentialError):
     """The token names a user whom this host does not know."""
+
+
+class AccessDenied(CredentialError):
+    """The credential is valid, but this daemon does not serve its user."""
 
 
 class NoneSigner(msgspec.Struct, frozen=True):
@@ -82,6 +86,7 @@ class Authority:
         user_claim: str | None = None,
         user_ids: UserIds = lambda name: None,
         privileged_uids: frozenset[int] = frozenset((0,)),
+        privileged_only: bool = False,
         replay_cache: ReplayCache | None = None,
     ) -> None:
         self.signer = signer
@@ -92,6 +97,7 @@ class Authority:
         self.reader_uids = frozenset((signer.uid, *reader_uids))
         self._user_ids = user_ids
         self._privileged_uids = privileged_uids
+        self._privileged_only = privileged_only
         self._replays = replay_cache
         self.is_revoked: Callable[[TokenId], bool] = lambda token: False
         """Whether a logout has ended a token. Only a controller knows, and replaces this function."""
@@ -110,9 +116,22 @@ class Authority:
         """Whether this user may speak, and have tokens made, for others."""
         return uid in self._privileged_uids
 
+    def serves(self, uid: int) -> bool:
+        """Return whether this daemon serves a user. With `privileged_only`, it serves only privileged users."""
+        return not self._privileged_only or self.is_privileged(uid)
+
+    def admit(self, identity: Identity) -> Identity:
+        """Return the identity if this daemon serves its user. Raises AccessDenied."""
+        if not self.serves(identity.uid):
+            raise AccessDenied(f"this cluster serves only its owner (owner_only), not uid {identity.uid}")
+        return identity
+
     def identify(self, frame: Frame, now_s: float, peer: str = "") -> Identity:
         """Whom a frame from the address `peer` comes from. Raises the subclass of CredentialError that says what is
         wrong."""
+        return self.admit(self._sender(frame, now_s, peer))
+
+    def _sender(self, frame: Frame, now_s: float, peer: str) -> Identity:
         auth = frame.auth
         if auth is None:
             raise NoCredential("frame without a credential")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -28,6 +29,7 @@ def write_config(directory: Path, **keys: Any) -> Path:
         "log_dir": str(directory / "log"),
         "spool_dir": str(directory / "spool"),
         "embedded_node": False,
+        **({"owner_only": False} if os.geteuid() else {}),  # Tests sign requests as several users.
         **keys,
     }
     lines = [f"{name} = {_toml(value)}" for name, value in values.items()]

@@ -86,7 +86,7 @@ def test_a_submission_that_may_have_been_seen_goes_on_only_under_its_name(
 ):
     sent = []
 
-    def send(address, request, timeout_s):
+    def send(address, request, timeout_s, check):
         sent.append(request)
         raise failure
 
@@ -102,7 +102,7 @@ def answering(monkeypatch, **how):
     """Hosts fail as `how` says, or answer with that number; whom it was sent to."""
     asked = []
 
-    def send(address, request, timeout_s):
+    def send(address, request, timeout_s, check):
         asked.append(address[0])
         if not isinstance(number := how[address[0]], int):
             raise number
@@ -139,7 +139,7 @@ def test_a_job_whose_nodes_boot_is_not_given_up_while_the_controllers_are_away(m
 def test_a_job_finds_its_allocation_and_gets_its_step_when_controllers_are_back(monkeypatch):
     script = []
 
-    def send(address, request, timeout_s):
+    def send(address, request, timeout_s, check):
         if isinstance(came := script.pop(0), type):
             raise came
         return rpc.Answer(None, 0, came)
@@ -172,7 +172,7 @@ def scripted(monkeypatch, *script):
     """Two controllers from whom these come, one after the other; what is left of them, and the pauses between."""
     left, pauses = list(script), []
 
-    def send(address, request, timeout_s):
+    def send(address, request, timeout_s, check):
         if isinstance(came := left.pop(0), type):
             raise came
         return rpc.Answer(None, MessageType.RESPONSE_SLURM_RC, came)

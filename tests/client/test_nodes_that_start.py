@@ -33,5 +33,5 @@ def test_what_a_job_needs_is_sent_again(monkeypatch, msg_type, failure, timeout_
     monkeypatch.setattr(rpc, "call", call)
     monkeypatch.setattr(nodes, "address_of", lambda *_, **__: ("n1", 1))
     monkeypatch.setattr(nodes.Nodes, "version", nodes.NEWEST)
-    asked = nodes.Nodes(SimpleNamespace(timeout_s=timeout_s, signer=None), ["n1"])
+    asked = nodes.Nodes(SimpleNamespace(timeout_s=timeout_s, signer=None, check_server=None), ["n1"])
     assert isinstance(asked.ask("n1", msg_type, wire.ReturnCode(0), 3600), Refused) is not gets_through

@@ -34,7 +34,7 @@ class UserCluster:
     def __init__(self, directory: Path, owner: str, **keys: Any) -> None:
         directory.chmod(0o755)
         os.chown(directory, uid(owner), -1)
-        self.directory = directory
+        self.directory, self.owner = directory, owner
         self.path = write_config(directory, **{"embedded_node": True, **keys})
         self.config = load(self.path)
 
@@ -54,7 +54,7 @@ class UserCluster:
         return done.stdout.strip()
 
     def token(self, user: str) -> str:
-        return self.output("root", "scontrol", "token", f"username={user}").removeprefix("SLURM_JWT=")
+        return self.output(self.owner, "scontrol", "token", f"username={user}").removeprefix("SLURM_JWT=")
 
 
 @contextlib.contextmanager

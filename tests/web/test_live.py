@@ -94,7 +94,7 @@ def test_a_browser_that_does_not_read_is_dropped_and_holds_nobody_up(own_stage, 
     monkeypatch.setattr(live.drawing, "parts", with_a_large_tree)
     own_stage.show(with_many_jobs(site_of("PartitionName=batch Nodes=ALL"), 3))
     with contextlib.closing(socket.create_connection(("127.0.0.1", own_stage.port), PATIENCE_S)) as slow:
-        slow.sendall(b"GET /tree HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n")
+        slow.sendall(b"GET /tree HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n")
         assert slow.recv(12) == b"HTTP/1.1 200"
         assert len(Visitor(own_stage.port).get("/").jobs) == 3
         await_no_streams(own_stage)

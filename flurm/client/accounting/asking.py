@@ -96,7 +96,13 @@ def _connected(program: str, controller: Controller, newest: int) -> Connection:
     config = controller.config
     if keeper_of(config) != "nobody":
         try:
-            return connect(daemon_addresses(config), lowered(config.cluster_name), controller.signer, newest=newest)
+            return connect(
+                daemon_addresses(config),
+                lowered(config.cluster_name),
+                controller.signer,
+                newest=newest,
+                check=controller.check_server,
+            )
         except Unreachable as error:
             if accounting_of(config).is_named or not isinstance(error.__cause__, ConnectionResetError):
                 raise

@@ -76,7 +76,7 @@ class Nodes:
                 address = address_of(controller, name, for_files=msg_type == MessageType.REQUEST_FILE_BCAST)
                 body = rpc.call(
                     address, msg_type, record, version=self.version, signer=controller.signer,
-                    timeout_s=timeout_s, connect_s=controller.timeout_s,
+                    timeout_s=timeout_s, connect_s=controller.timeout_s, check=controller.check_server,
                 ).body  # fmt: skip
             except (rpc.Unreachable, ProtocolError, Refused) as error:
                 may_come = isinstance(error, rpc.NobodyListens) and time.monotonic() < listens_by_s

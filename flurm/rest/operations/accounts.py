@@ -144,7 +144,7 @@ def _configuration(call: Call) -> Result:
 
 def _ping(call: Call) -> Result:
     def ask(address: tuple[str, int]) -> Callable[[], object]:
-        return lambda: connect([address], call.config.cluster_name, call.signer).close()
+        return lambda: connect([address], call.config.cluster_name, call.signer, check=call.check_server).close()
 
     names = {(each.host, each.port): each.name for each in call.config.all_controllers}
     known = enumerate(call.keepers())

@@ -67,6 +67,7 @@ def _ping(call: Call) -> Result:
             signer=call.signer,
             timeout_s=timeout_s,
             connect_s=CONNECT_S,
+            check=call.check_server,
         )
 
     known = enumerate(call.config.all_controllers)

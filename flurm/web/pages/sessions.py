@@ -25,7 +25,7 @@ from flurm.net.ports import local_user_between
 from flurm.web.asking import Asker
 from protocol.auth import Identity
 
-__all__ = ["begin", "comes_from_a_page", "end", "local_user", "token_of"]
+__all__ = ["begin", "comes_from_a_page", "direct_uid", "end", "local_user", "token_of"]
 
 OF_SERVICES = (range(1000), range(60_000, 65_536))
 """Uids of root and of services: a proxy that runs as one of them would lend its name to everybody."""
@@ -63,16 +63,22 @@ def end(request: Request, response: Response) -> None:
 
 
 def local_user(system: ControllerSystem, request: Request) -> Asker | None:
-    """The person whose browser, or tunnel, runs on this host, as the kernel tells.
+    """The person whose browser, or tunnel, runs on this host, as the kernel tells."""
+    uid = direct_uid(system, request)
+    if uid is None or any(uid in each for each in OF_SERVICES) or not system.env.authority.serves(uid):
+        return None
+    return Asker(system, Identity(*ids)) if (ids := ids_of(uid)) else None
+
+
+def direct_uid(system: ControllerSystem, request: Request) -> int | None:
+    """Return the local user who connected over the loopback without a proxy, if `http_local_login` allows that.
 
     The browser must have asked for this host by its own name: another site's name can be made to mean the loopback.
     """
     is_direct = _THIS_HOST.fullmatch(request.headers.get("host", "")) and not any(
         name in request.headers for name in _OF_PROXIES
     )
-    uid = _local_uid(request) if is_direct and system.env.config.http_local_login else None
-    ids = ids_of(uid) if uid is not None and not any(uid in each for each in OF_SERVICES) else None
-    return Asker(system, Identity(*ids)) if ids else None
+    return _local_uid(request) if is_direct and system.env.config.http_local_login else None
 
 
 def comes_from_a_page(request: Request) -> bool:

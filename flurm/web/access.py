@@ -1,0 +1,94 @@
+"""Decides whether an HTTP request without a credential is answered.
+
+A web site can point its own name at this host (DNS rebinding) and read pages through a visitor's browser, so the `Host`
+header must be an allowed name. An owner-only cluster also requires a connection from its owner or root.
+
+A valid token or login cookie passes both checks, because browsers do not attach either to another site's requests.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from fnmatch import fnmatchcase
+
+import anyio.to_thread
+from starlette.requests import Request
+from starlette.responses import JSONResponse, PlainTextResponse, RedirectResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from actors.environment import ControllerSystem
+from actors.net.http_servers import PEER
+from flurm.config.addresses import is_loopback
+from flurm.config.records import Config
+from flurm.net.hosts import is_address
+from flurm.web.asking import Asker
+
+__all__ = ["AccessControl", "is_allowed_host", "may_view"]
+
+_FOR_ANY_HOST = ("/health", "/metrics")
+_FOR_ANY_USER = re.compile(r"/(health|login|static/[^/]+)")
+_HOST_HEADER = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+))(?::[0-9]*)?")
+_MAX_THREADS = 64
+_UNKNOWN_HOST = "The controller does not serve this host name. Add it to http_allowed_hosts in flurm.toml.\n"
+_OWNER_ONLY = "this cluster serves only its owner: run `flurm login` as the owner, or send the owner's token"
+
+
+class AccessControl:
+    """ASGI middleware that applies both checks before any route runs."""
+
+    def __init__(self, app: ASGIApp, system: ControllerSystem) -> None:
+        self._app, self._system = app, system
+        # Verifying a token may wait for the name service, which must not use up the threads of /health and /metrics.
+        self._threads = anyio.CapacityLimiter(_MAX_THREADS)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        answer = await self._refusal(Request(scope)) or self._app
+        await answer(scope, receive, send)
+
+    async def _refusal(self, request: Request) -> Response | None:
+        system, config, path = self._system, self._system.env.config, request.scope["path"]
+        if not (
+            path in _FOR_ANY_HOST
+            or PEER in request.scope.get("state", {})
+            or is_allowed_host(request.headers.get("host", "localhost"), config)  # Browsers always send the header.
+            or await anyio.to_thread.run_sync(_has_credential, system, request, limiter=self._threads)
+        ):
+            return PlainTextResponse(_UNKNOWN_HOST, 403)
+        if (
+            not config.owner_only
+            or _FOR_ANY_USER.fullmatch(path)
+            or await anyio.to_thread.run_sync(may_view, system, request, limiter=self._threads)
+        ):
+            return None
+        if "text/html" in request.headers.get("accept", ""):
+            return RedirectResponse("/login", 303)
+        return JSONResponse({"error": _OWNER_ONLY}, 401, {"WWW-Authenticate": "Bearer"})
+
+
+def is_allowed_host(header: str, config: Config) -> bool:
+    """Return whether anonymous requests may use this `Host` header."""
+    if not config.http_allowed_hosts and not (config.http_host in ("", "localhost") or is_loopback(config.http_host)):
+        return True  # The port is open to a network, where proxies and aliases have names that only the site knows.
+    if (found := _HOST_HEADER.fullmatch(header.lower())) is None:
+        return False
+    host = (found[1] or found[2]).removesuffix(".")
+    names = ["localhost", "*.localhost", socket.gethostname(), config.controller_name, config.http_host]
+    names += [name for each in config.all_controllers for name in (each.host, each.name)]
+    return is_address(host) or any(fnmatchcase(host, each.lower()) for each in (*names, *config.http_allowed_hosts))
+
+
+def may_view(system: ControllerSystem, request: Request) -> bool:
+    """Return whether the sender may see this cluster at all."""
+    if not system.env.config.owner_only:
+        return True
+    from flurm.web.pages import sessions  # The pages are loaded for the first visitor, not at startup.
+
+    uid = sessions.direct_uid(system, request)
+    return (uid is not None and system.env.authority.serves(uid)) or _has_credential(system, request)
+
+
+def _has_credential(system: ControllerSystem, request: Request) -> bool:
+    from flurm.web.pages import sessions
+
+    return Asker.known(system, request, sessions.token_of(system, request)) is not None
