@@ -226,6 +226,7 @@ def _token(
     if version <= Version.V23_02:
         raise EncodeError(f"{context} credential", reason="auth/slurm exists from 23.11 on")
     named = {name or str(gid): gid for name, gid in zip(identity.gr_names, identity.gids, strict=False)}
+    # Always include the identity, even an empty one: flurmd takes a broadcast's uid from it, and defaults to root.
     who = TokenIdentity(
         identity.pw_name, identity.pw_gecos, identity.pw_dir, identity.pw_shell, list(identity.gids), named
     )

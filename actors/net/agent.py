@@ -20,6 +20,7 @@ from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
 from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import answers, launch, orders, signers, step_launch
+from flurm.bridge.nodes.identities import missing_groups_error
 from flurm.bridge.shown.nodes import Load
 from flurm.config.records import Config
 from flurm.config.select_types import plugin_of_slurmd
@@ -175,10 +176,21 @@ def _is_unread(answer: rpc.Answer) -> bool:
     return isinstance(answer.body, ReturnCode) and answer.body.return_code == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
 
 
+def _hold_if_groups_missing(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Sent | None:
+    job = cluster.jobs[task.job_id]
+    if (why := missing_groups_error(job, cluster, env.config)) is None:
+        return None
+    log.warning("job not launched, held", job=job.id, reason=why)
+    commands = owner.hold_for_unknown_user(job, why, _now_s(env))
+    return Sent(task, attempt, reached=False, done=True, error=why, commands=commands)
+
+
 def _prolog(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     """Have a job's prolog run. The daemon's launch waits for it; it runs once however often it is asked for. But a
     slurmd that is asked again says that it is over, so the state is told that it has the order."""
     job = cluster.jobs[task.job_id]
+    if refusal := _hold_if_groups_missing(task, attempt, cluster, env):
+        return refusal
     record = launch.prolog_launch(
         job, cluster, version=_version(node), config=env.config, signer=env.authority.launch_signer, now_s=_now_s(env)
     )
@@ -211,6 +223,8 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         return (yield from agent_sruns.grant(task, attempt, cluster, env))
     if job.preparing and "deferbatch" in env.config.prolog_flags:
         return Sent(task, attempt, reached=True, done=False, error="a prolog still runs", retry_after_s=0.2)
+    if refusal := _hold_if_groups_missing(task, attempt, cluster, env):
+        return refusal
     if output_folder.is_to_come(job, node, _now_s(env)):
         return Sent(task, attempt, reached=True, done=False, error="no folder for the output yet", retry_after_s=0.2)
     record = launch.batch_launch(

@@ -12,6 +12,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from flurm.bridge.nodes.identities import user_of
 from flurm.bridge.readable import as_given
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -51,7 +52,7 @@ def _folders(job: Job) -> set[Path]:
 def _is_missing(folder: Path, job: Job) -> bool:
     identity: dict[str, object] = {}
     if os.geteuid() == 0:
-        identity = {"user": job.spec.user_id, "group": job.spec.group_id, "extra_groups": []}
+        identity = {"user": job.spec.user_id, "group": job.spec.group_id, "extra_groups": user_of(job.spec).gids}
     with contextlib.suppress(OSError, ValueError, subprocess.TimeoutExpired):
         look = subprocess.Popen(
             ["/bin/sh", "-c", _IS_THERE, "sh", as_given(str(folder)), as_given(str(folder.parent))],

@@ -193,11 +193,13 @@ def ids_of(user: str | int) -> tuple[int, int] | None:
 
 
 def identity_of(uid: int, gid: int) -> UserIdentity:
-    """A user as launch credentials carry him: with all groups of his own, whatever `gid` is. One who is not known here
-    has nothing but his numbers."""
+    """Return a user's identity for launch credentials, with all of the user's groups, whatever `gid` is.
+
+    If this host cannot resolve the user, the name and the group list stay empty, so that the node looks them up.
+    """
     entry = _entry(uid)
     if entry is None:
-        return UserIdentity(uid=uid, gid=gid, gids=[gid])
+        return UserIdentity(uid=uid, gid=gid)
     return UserIdentity(
         uid=uid, gid=gid, pw_name=entry.pw_name, pw_gecos=entry.pw_gecos, pw_dir=entry.pw_dir, pw_shell=entry.pw_shell,
         gids=list(_gids(uid)),

@@ -33,7 +33,7 @@ def test_nodes_are_told_who_the_token_has_said():
 
 def test_a_job_for_another_gets_nothing_of_who_has_submitted_it():
     spec = submitted(ROOT, TokenIdentity("root", groups={"root": 0}))
-    assert (spec.user_name, user_of(spec).gids) == (None, [STRANGER])
+    assert (spec.user_name, user_of(spec).gids) == (None, [])
 
 
 def test_nothing_is_written_that_an_older_controller_could_not_read():

@@ -6,7 +6,7 @@ import pytest
 
 from tests.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.slurm.real_slurmd import await_node, start_real_slurmd
-from tests.slurm.sandbox import CLUSTER_DIR
+from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_credential_types import sandbox_for
 from tests.thorough import thorough_only
@@ -52,3 +52,63 @@ def test_slurmd_can_name_the_groups_for_nss_slurm(release: str, lines: str) -> N
         await_node(box, "n1", foreign=foreign)
         done = box.run("srun -w n1 scontrol getent n1", "alice", foreign=foreign)
         assert ":2000:alice" in done.stdout and "\nlab:" in done.stdout, done
+
+
+def start_controller_without_alice(box: Sandbox, text: str, daemon: str, foreign: bool) -> None:
+    """Start node n1, where alice is in the group lab, and a controller that cannot resolve her."""
+    box.run(f"grep -v ^alice: /etc/passwd > /mnt/passwd; {JOIN}; install -d -g lab -m 775 /mnt/lab")
+    first = start_flurm(box, text, nodes=("n1",) if daemon == "flurmd" else ()).controller
+    box.run(f"until {PROGRAMS}/flurm stop --config {CLUSTER_DIR}/flurm.toml; do sleep 0.1; done")
+    first.wait(30)
+    controller = f"mount --bind /mnt/passwd /etc/passwd; exec {PROGRAMS}/flurm foreground --config flurm.toml"
+    box.spawn(["unshare", "--mount", "sh", "-c", controller], f"{CLUSTER_DIR}/flurm.out.log")
+    if daemon == "slurmd":
+        start_real_slurmd(box, "n1", text, foreign)
+    await_node(box, "n1", foreign=foreign)
+    box.write("/mnt/alice/script", "#!/bin/sh\nid -Gn\n", "alice", 0o755)
+
+
+@pytest.mark.parametrize(
+    ("daemon", "release", "lines"),
+    [
+        ("flurmd", "22.05", ""),
+        pytest.param("slurmd", "22.05", "LaunchParameters=disable_send_gids", marks=thorough_only),
+        pytest.param("slurmd", "24.11", "", marks=thorough_only),
+        pytest.param("slurmd", "26.05", "", marks=thorough_only),
+        pytest.param("slurmd", "24.11", "LaunchParameters=enable_nss_slurm", marks=thorough_only),
+        pytest.param("slurmd", "24.11", "AuthType=auth/slurm CredType=cred/slurm", marks=thorough_only),
+        pytest.param("flurmd", "24.11", "AuthType=auth/slurm CredType=cred/slurm", marks=thorough_only),
+    ],
+)
+def test_node_resolves_the_groups_of_a_user_unknown_to_the_controller(daemon: str, release: str, lines: str) -> None:
+    text, foreign = slurm_conf(more=("PrologFlags=Contain", *lines.split())), release != "22.05"
+    with sandbox_for(release) as box:
+        start_controller_without_alice(box, text, daemon, foreign)
+        # With cred/slurm, slurmd writes a broadcast with the groups in the token only.
+        folder = "/mnt/alice" if daemon == "slurmd" and "cred/slurm" in lines else "/mnt/lab"
+        for command in (
+            "sbatch -Q -W -w n1 -o /mnt/lab/out script; cat /mnt/lab/out",
+            "srun -w n1 ./script",
+            f"srun -w n1 --bcast={folder}/copy ./script",
+        ):
+            done = box.run(command, "alice", foreign=foreign)
+            assert done.stdout == "alice lab\n", (
+                f"{command}: {done}\n" + box.run(f"tail -n 40 {CLUSTER_DIR}/*.log").stdout
+            )
+
+
+@thorough_only
+@pytest.mark.parametrize("lines", ["", "PrologFlags=Contain"])
+def test_job_is_held_if_neither_the_controller_nor_slurmd_resolves_its_groups(lines: str) -> None:
+    with sandbox_for("22.05") as box:
+        start_controller_without_alice(box, slurm_conf(more=tuple(lines.split())), "slurmd", foreign=False)
+        step = box.run("srun -w n1 ./script", "alice")
+        assert step.stdout == "" and step.exit not in (0, 124), step
+        job = box.run("sbatch --parsable -w n1 -o out script", "alice").stdout.strip()
+        box.run(f"until squeue -h -j {job} -o %T,%r | grep -q PENDING,JobHeldAdmin; do sleep 0.1; done")
+        shown = box.run(f"scontrol show job {job}").stdout
+        assert "JobState=PENDING" in shown and "cannot resolve uid 1001" in shown, shown
+        await_node(box, "n1")
+        box.run(f"cat /etc/passwd > /mnt/passwd; scontrol reconfigure; scontrol release {job}")
+        box.run(f"scontrol update job={job} StartTime=now")
+        assert box.run("until [ -s out ]; do sleep 0.1; done; cat out", "alice").stdout == "alice lab\n"

@@ -27,7 +27,16 @@ from protocol.constants import NO_VAL, NOBODY
 from protocol.messages import JobDescription
 from protocol.versions import Version
 
-__all__ = ["Owner", "doubt", "doubted", "held_for_its_group", "named", "owner_of", "vouched_for"]
+__all__ = [
+    "Owner",
+    "doubt",
+    "doubted",
+    "held_for_its_group",
+    "hold_for_unknown_user",
+    "named",
+    "owner_of",
+    "vouched_for",
+]
 
 
 class Owner(NamedTuple):
@@ -78,8 +87,16 @@ def vouched_for(jobs: Iterable[Job]) -> dict[str, object]:
 
 def held_for_its_group(job: Job, why: str, now_s: int) -> tuple[LaunchDone, UpdateJob]:
     """What puts a job that was about to be launched back in the queue, held until an operator vouches for its group."""
-    name = label(job)
-    text = f"{why}: `scontrol release {name}` lets it run with that group"
+    return _requeue_held(job, why, "lets it run with that group", now_s, group_proven=False)
+
+
+def hold_for_unknown_user(job: Job, why: str, now_s: int) -> tuple[LaunchDone, UpdateJob]:
+    """Return the commands that requeue and hold a job whose user the controller cannot resolve."""
+    return _requeue_held(job, why, "retries the launch", now_s)
+
+
+def _requeue_held(job: Job, why: str, advice: str, now_s: int, **changes: object) -> tuple[LaunchDone, UpdateJob]:
+    text = f"{why}: `scontrol release {label(job)}` {advice}"
     comment = job.spec.admin_comment or ""
     if text not in comment:
         comment = f"{comment}; {text}" if comment else text
@@ -87,6 +104,6 @@ def held_for_its_group(job: Job, why: str, now_s: int) -> tuple[LaunchDone, Upda
         LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=why),
         UpdateJob(
             now_s=now_s, user_id=0, target=target_of(job), priority=0, hold_kind="admin",
-            spec_changes={"group_proven": False, "admin_comment": comment},
+            spec_changes={**changes, "admin_comment": comment},
         ),
     )  # fmt: skip

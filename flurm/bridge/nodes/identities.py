@@ -13,11 +13,13 @@ from msgspec.structs import replace
 from flurm.bridge import users
 from flurm.bridge.readable import as_given, readable
 from flurm.config.records import Config
-from flurm.core.records.jobs import JobSpec, Login
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job, JobSpec, Login
 from protocol import messages as wire
 from protocol.auth.identity import TokenIdentity
+from protocol.versions import Version
 
-__all__ = ["identity_told", "login_of", "user_of", "with_identity_told"]
+__all__ = ["identity_told", "login_of", "missing_groups_error", "user_of", "with_identity_told"]
 
 
 def login_of(told: TokenIdentity | None) -> Login | None:
@@ -38,6 +40,21 @@ def user_of(spec: JobSpec) -> wire.UserIdentity:
         uid=spec.user_id, gid=spec.group_id, pw_name=name, pw_gecos=gecos, pw_dir=home, pw_shell=shell,
         gids=[gid for _, gid in login.groups], gr_names=[as_given(group) for group, _ in login.groups],
     )  # fmt: skip
+
+
+def missing_groups_error(job: Job, cluster: Cluster, config: Config) -> str | None:
+    """Return why the job cannot run with its user's groups, or None if it can.
+
+    flurmd and slurmd 24.11 or later look up the groups that a credential omits. An older slurmd does so only with
+    disable_send_gids, and otherwise fails the launch.
+    """
+    if config.disable_send_gids or user_of(job.spec).gids:
+        return None
+    for name in job.node_names:
+        facts = node.facts if (node := cluster.nodes.get(name)) else None
+        if facts is not None and not facts.is_flurm and 0 < facts.protocol_version < Version.V24_11:
+            return f"the controller cannot resolve uid {job.spec.user_id}, and slurmd on {name} needs its groups"
+    return None
 
 
 def identity_told(known: wire.UserIdentity, config: Config) -> wire.UserIdentity:
