@@ -159,7 +159,7 @@ class Asker:
         return body
 
     def log_out(self, token: str) -> None:
-        """Have no controller take this token of his any more. Raises TurnedDown, CredentialError."""
+        """Revoke one of this user's tokens on all controllers. Raises TurnedDown, CredentialError."""
         self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_times(self.system, token).address))
 
     def _served(self, data: bytes) -> Frame:
