@@ -30,8 +30,8 @@ CHANGES: dict[str, tuple[tuple[str, str], ...]] = {
             "    def handle_call(",
         ),
         (
-            "from flurm.core.jobs import acceptance\n",
-            "from flurm.core.jobs import acceptance\nfrom flurm.otp.upgrade import Down\n",
+            "import msgspec\n",
+            "import msgspec\nfrom flurm.otp.upgrade import Down\n",
         ),
     ),
     "actors/queue_manager.py": (
