@@ -129,7 +129,8 @@ class Ending:
             self._stop_at_s = None
         if self._memory_check_s is not None and now_s >= self._memory_check_s:
             counted = [pid for pid in self.everyone() if pid not in self.uncounted]
-            if processes.resident_mib(counted) > self._memory_mib:
+            if processes.exceeds_memory(counted, self._memory_mib):
                 self._oom_kills = 1
                 self.kill_all()
-            self._memory_check_s = now_s + MEMORY_CHECK_S
+            # Reading the PSS of a large job can take seconds, so the checks get at most a tenth of the time.
+            self._memory_check_s = now_s + max(MEMORY_CHECK_S, 10 * (time.monotonic() - now_s))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -78,9 +78,12 @@ def signal_all(pids: Iterable[int], signum: int) -> int:
     return reached
 
 
-def resident_mib(pids: Iterable[int]) -> int:
-    """Memory that the processes hold by themselves, in MiB."""
-    return sum(map(table.own_memory_of, pids)) >> 20
+def exceeds_memory(pids: Sequence[int], limit_mib: int) -> bool:
+    """Return whether the processes together use more than the limit, counting shared pages once."""
+    # The resident size is a cheap upper bound, whereas PSS walks page tables. PSS is read twice because a process
+    # that exits during one pass leaves its share to the others, where it is counted again.
+    measures = (table.own_memory_of, table.pss_of, table.pss_of)
+    return all(sum(map(measure, pids)) >> 20 > limit_mib for measure in measures)
 
 
 def _is_still(pid: int) -> bool:

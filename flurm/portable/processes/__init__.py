@@ -12,7 +12,8 @@ else:
 
 __all__ = [
     "MAX_RSS_BYTES", "Facts", "Use", "children_of", "facts_of", "has_open", "has_socket", "has_variable",
-    "moved_by", "name_of", "numbers", "orphans_of", "own_memory_of", "reap", "signal_one", "use_of", "user_of",
+    "moved_by", "name_of", "numbers", "orphans_of", "own_memory_of", "pss_of", "reap", "signal_one",
+    "use_of", "user_of",
 ]  # fmt: skip
 
 MAX_RSS_BYTES = 1024 if IS_LINUX else 1
@@ -28,6 +29,7 @@ name_of = _system.name_of
 numbers = _system.numbers
 orphans_of = _system.orphans_of
 own_memory_of = _system.own_memory_of
+pss_of = _system.pss_of
 reap = _system.reap
 signal_one = _system.signal_one
 use_of = _system.use_of

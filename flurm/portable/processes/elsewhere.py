@@ -94,6 +94,11 @@ def own_memory_of(pid: int) -> int:
     return use.memory if use else 0
 
 
+def pss_of(pid: int) -> int:
+    """Return the resident size, because only Linux reports proportional set sizes."""
+    return own_memory_of(pid)
+
+
 def use_of(pid: int) -> Use | None:
     """Without faults, and the peak is what it has now."""
     try:

@@ -131,6 +131,34 @@ def own_memory_of(pid: int) -> int:
     return (kib.get(b"RssAnon", 0) + kib.get(b"RssShmem", 0)) << 10
 
 
+def pss_of(pid: int) -> int:
+    """Return `own_memory_of`, with each shared page divided among its users. The caller must be single-threaded."""
+    try:
+        kib = _smaps_rollup(pid)
+    except OSError:  # A process must not escape its limit by making itself unreadable.
+        return own_memory_of(pid)
+    if b"Pss_Anon" in kib:
+        return (kib[b"Pss_Anon"] + kib[b"Pss_Shmem"]) << 10
+    return min(kib.get(b"Pss", 0) << 10, own_memory_of(pid))  # Before Linux 5.3, the only figure includes files.
+
+
+def _smaps_rollup(pid: int) -> dict[bytes, int]:
+    try:
+        return _numbers(pid, "smaps_rollup")
+    except PermissionError:
+        if os.geteuid() != 0:
+            raise
+    # Root in a container usually lacks CAP_SYS_PTRACE, and can read the file only as the owner of the process.
+    owner, own_gid = Path(f"/proc/{pid}").stat(), os.getegid()
+    try:
+        os.setegid(owner.st_gid)
+        os.seteuid(owner.st_uid)
+        return _numbers(pid, "smaps_rollup")
+    finally:
+        os.seteuid(0)
+        os.setegid(own_gid)
+
+
 def use_of(pid: int) -> Use | None:
     """None where it has ended."""
     try:
