@@ -28,7 +28,7 @@ from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.jobs import Job, State, owner_of
 from actors.node_daemon.untold import Untold
 from flurm.bridge.nodes.answers import TOO_SLOW
-from flurm.node import spool
+from flurm.node import shutdown, spool
 from flurm.node.launcher import Launcher, Which
 from flurm.node.pause_notes import PauseNotes
 from flurm.node.spec import (
@@ -50,6 +50,8 @@ from flurm.portable.machine import boot_id
 from protocol.constants import Signal
 
 SWEEP_S = 600.0
+SHUTDOWN_NOTICE_S = 2.0
+"""The result of an interrupted step is withheld this long, in case the daemon is about to be stopped as well."""
 ANSWERS_WITHIN_S = 2.0
 """So long the answer to a launch waits to say what became of the prolog. Then it says yes, and srun hears of a failure
 as of any other: it would give up on a late answer."""
@@ -150,6 +152,10 @@ class Steps(GenServer[NodeEnvironment]):
                 self.cast(m.REPORTER, reports.cancel_step(key))
             case TasksTold():
                 state.untold.tell(message)
+            case StepEnded(interrupted=True):
+                self.send_after(SHUTDOWN_NOTICE_S, ("interrupted", message))
+            case ("interrupted", event) if not state.around.winds_down:  # Otherwise the next daemon decides.
+                step_ends.ended(self, event, state)
             case StepEnded() | StepFailedToStart():
                 step_ends.ended(self, message, state)
             case PrologRan():
@@ -177,7 +183,7 @@ class Steps(GenServer[NodeEnvironment]):
         """Take up what an earlier daemon, or an earlier one of this process, left behind."""
         state.pauses.recover()
         left = state.launcher.recover()
-        dead = self._died_with_the_node(left, state)
+        dead = self._died_with_the_node(left, state) | _killed_by_shutdown(left, state)
         for key in (each.key for each in left if isinstance(each, RunningStep)):  # an older release leaves no notes
             state.around.take_as_prepared((key.job_id, key.restart_count))
         for found in left:
@@ -253,6 +259,16 @@ class Steps(GenServer[NodeEnvironment]):
 
     def _steps(self, state: State) -> list[StepKey]:
         return sorted(key for job in state.jobs.values() for key in (*job.running, *job.unacknowledged))
+
+
+def _killed_by_shutdown(steps: Sequence[RunningStep | FinishedStep | WaitingStep], state: State) -> set[StepKey]:
+    killed = set()
+    for step in steps:
+        directory = Path(state.settings.spool_dir) / step.key.name
+        started, status = (spool.read_record(directory, name) for name in (spool.STARTED, spool.STATUS))
+        if started and status and shutdown.killed_by_shutdown(started, status):
+            killed.add(step.key)
+    return killed
 
 
 def _part_here(job_id: int, uid: int, state: State) -> int:

@@ -21,7 +21,7 @@ from flurm.node.loop import with_input
 from flurm.node.task import speaker_of
 from flurm.node.task_files import complain
 
-__all__ = ["as_user", "epilogs_of", "run_epilogs", "say", "spawn_detached"]
+__all__ = ["as_user", "as_user_unconfined", "epilogs_of", "run_epilogs", "say", "spawn_detached"]
 
 _SAY_PATIENCE_S = 1.0
 
@@ -39,6 +39,11 @@ def as_user(plan: dict[str, Any], cgroup: StepGroup | None, work: Callable[[], o
         finally:
             os._exit(0)
     return pid
+
+
+def as_user_unconfined(plan: dict[str, Any], work: Callable[[], object]) -> int:
+    """Like `as_user`, but outside the job's cgroup. The work must not execute any program."""
+    return as_user(plan | {"denied": ()}, None, work)
 
 
 def epilogs_of(plan: dict[str, Any]) -> list[str]:

@@ -22,6 +22,7 @@ __all__ = ["delete", "enclosed"]
 SCRIPT = "/tmp/slurm/startup"  # noqa: S108 inside the container, as in Slurm
 _ENDS = {"null": "\0", "true": "\0", "yes": "\0", "newline": "\n"}
 """What follows each variable in the file of CreateEnvFile."""
+_DAEMON_PATH = os.environ.get("PATH", os.defpath)
 
 
 def enclosed(
@@ -42,19 +43,31 @@ def enclosed(
         root = config["root"]["path"]
     if end := _ENDS.get(runtime.get("CreateEnvFile", "").lower()):
         (own / "environment").write_bytes(os.fsencode("".join(each + end for each in variables)))
-    line = _expanded(_in_the_shells_place(runtime["RunTimeRun"], environment), plan, task_id, root, argv)
+    pattern = _resolve_runtime(runtime["RunTimeRun"])
+    line = _expanded(_in_the_shells_place(pattern, environment), plan, task_id, root, argv)
     return ["/bin/sh", "-c", line], _without(environment, runtime.get("RunTimeEnvExclude"))
 
 
-def delete(plan: dict[str, Any], task_id: int) -> None:
-    """Has the runtime forget a container, which it does by itself unless it was killed."""
-    if pattern := plan["container"]["runtime"].get("RunTimeDelete"):
-        line = _expanded(pattern, plan, task_id, plan["container"]["bundle"], [])
-        subprocess.run(["/bin/sh", "-c", line], env=plan["environment"], check=False)
+def delete(plan: dict[str, Any]) -> None:
+    """Run RunTimeDelete for each task of a step, with the daemon's PATH. The caller is in the step's cgroup."""
+    runtime = plan["container"]["runtime"]
+    if pattern := runtime.get("RunTimeDelete"):
+        environment = _without(plan["environment"], runtime.get("RunTimeEnvExclude")) | {"PATH": _DAEMON_PATH}
+        for task in plan.get("tasks", [{}]):
+            line = _expanded(pattern, plan, task.get("id", 0), plan["container"]["bundle"], [])
+            subprocess.run(["/bin/sh", "-c", line], env=environment, check=False)
 
 
 def _has_config(runtime: dict[str, str]) -> bool:
     return runtime.get("IgnoreFileConfigJson", "").lower() not in ("true", "yes", "up", "1")
+
+
+def _resolve_runtime(pattern: str) -> str:
+    """Look up a command's first word on the daemon's PATH. The job's PATH stays, as runtimes pass it to the task."""
+    match = re.match(r"\s*(?:exec\s+)?([\w.+-]+)(?=\s|$)", pattern)
+    if match and (program := shutil.which(match[1], path=_DAEMON_PATH)):
+        return pattern[: match.start(1)] + shlex.quote(program).replace("%", "%%") + pattern[match.end(1) :]
+    return pattern
 
 
 def _in_the_shells_place(pattern: str, environment: dict[str, str]) -> str:

@@ -33,6 +33,11 @@ class Control:
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._followers: set[_Follower] = set()
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether a daemon is connected."""
+        return bool(self._followers)
+
     def listen(self) -> None:
         """Lets daemons join that come to the step's directory, which is the current one."""
         with contextlib.suppress(FileNotFoundError):

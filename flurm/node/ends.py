@@ -44,8 +44,10 @@ def story(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepE
         started_s=status["started_s"],
         ended_s=status["ended_s"],
     )
-    unkillable = status.get("unkillable", False)
-    return StepEnded(key, status["wait_status"], usage, status["slurm_rc"], unkillable=unkillable)
+    unkillable, interrupted = status.get("unkillable", False), status.get("interrupted", False)
+    return StepEnded(
+        key, status["wait_status"], usage, status["slurm_rc"], unkillable=unkillable, interrupted=interrupted
+    )
 
 
 def told(key: StepKey, status: dict[str, Any] | None) -> tuple[TasksTold, ...]:

@@ -99,7 +99,7 @@ class ExternStep(StepManager):
         if self.plan["display"]:
             number, authority = self.plan["display"]["number"], str(scratch.authority_of(self.plan, 0))
             with contextlib.suppress(OSError):
-                beside_tasks.as_user(self.plan, None, partial(scratch.variables_for_display, self.plan, 0))
+                beside_tasks.as_user_unconfined(self.plan, partial(scratch.variables_for_display, self.plan, 0))
         return Served(Who.OWNER, lambda: wire.numbers(number) + wire.text(authority))
 
     def _adopt(self, pid: int) -> bytes:

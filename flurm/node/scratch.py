@@ -9,8 +9,6 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from flurm.node import containers
-
 __all__ = ["authority_of", "make", "new_name", "sweep", "variables_for_display"]
 
 
@@ -42,7 +40,5 @@ def variables_for_display(plan: dict[str, Any], task_id: int) -> dict[str, str]:
 
 
 def sweep(plan: dict[str, Any]) -> None:
-    """Removes it, and the step's containers."""
-    for own in plan.get("tasks", [{}]) if plan.get("container") else ():
-        containers.delete(plan, own.get("id", 0))
+    """Remove the step's scratch directory."""
     shutil.rmtree(plan["scratch"], ignore_errors=True)

@@ -214,7 +214,8 @@ class StepEnded(msgspec.Struct, frozen=True):
 
     `wait_status` is as waitpid gives it and as REQUEST_COMPLETE_BATCH_SCRIPT carries it in job_rc; `slurm_rc` is 0
     or an error of the node itself; `lost` says that the step's manager died before it could learn the real status;
-    `unkillable` that processes of it are left which could not be killed in time.
+    `unkillable` that processes of it are left which could not be killed in time; `interrupted` that a node
+    shutdown may have ended it (see `shutdown`).
     """
 
     key: StepKey
@@ -223,6 +224,7 @@ class StepEnded(msgspec.Struct, frozen=True):
     slurm_rc: int = 0
     lost: bool = False
     unkillable: bool = False
+    interrupted: bool = False
 
 
 PROLOG_STAGE = "prolog"

@@ -27,7 +27,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import beside_tasks, cgroups, outputs, processes, scratch, spool, starter, task
+from flurm.node import beside_tasks, cgroups, containers, outputs, processes, scratch, shutdown, spool, starter, task
 from flurm.node.child import Child
 from flurm.node.control import Control
 from flurm.node.course import Course
@@ -37,7 +37,6 @@ from flurm.node.loop import Loop, with_input
 from flurm.node.meter import Meter, Reading
 from flurm.node.step_socket import StepSocket
 from flurm.node.successor import questions_of_slurmd
-from flurm.portable.machine import boot_id
 from flurm.portable.processes import orphans_of
 
 WRITE_AGAIN_MS = 1000
@@ -48,7 +47,7 @@ MUTE_S = 60.0
 """So long nothing is said in an error output that took a message no more."""
 OUT_OF_MEMORY = 253
 """Wait status that stands for 'killed for its memory' in Slurm (printed as 0:125)."""
-_BOOT = boot_id()
+_BOOT = shutdown.boot_record()
 
 
 class StepManager:
@@ -72,6 +71,7 @@ class StepManager:
         self.step_socket = StepSocket(self.loop, plan, self.tasks, lambda: self.ending.everyone())
         self.step_socket.served |= questions_of_slurmd(self._obey, lambda: self.ending.has_begun)
         self.meter = Meter()
+        self._sigterm = shutdown.SigtermWatch()
         self.course = Course(directory.parent, plan["job_id"])
         self.announced = self.unkillable = False
         self.tries_starter = True
@@ -91,12 +91,14 @@ class StepManager:
                 self._serve()
         for child in self.tasks:
             self._hear(child)
+        self._await_shutdown_signal()
         self._linger()
         self._clean_up()
         self._finish()
 
     def close(self) -> bool:
         """Closes what the step has had open; whether this process and its daemon could go on with another."""
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
         signal.set_wakeup_fd(-1)
         self.wakeup.close()
         self.waker.close()
@@ -115,12 +117,13 @@ class StepManager:
             end.setblocking(False)
         signal.set_wakeup_fd(self.waker.fileno(), warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda signum, frame: None)
+        signal.signal(signal.SIGTERM, self._sigterm.on_signal)
         self.loop.watch(self.wakeup.fileno(), select.POLLIN, self._reap)
 
     def _record_started(self, **more: object) -> None:
         pid, first = os.getpid(), self.tasks[0].pid if self.tasks else 0
         record = {
-            "boot": _BOOT,
+            **_BOOT,
             "spool": os.path.dirname(os.getcwd()),  # noqa: PTH109, PTH120 making a Path costs more
             "manager_pid": pid,
             "manager_start": processes.start_time(pid),
@@ -213,6 +216,8 @@ class StepManager:
                 child.wait_status = wait_status
                 self.meter.note(pid, used)
                 self._just_ended.append(child)
+                if all(each.wait_status is not None for each in self.tasks):
+                    self._sigterm.on_tasks_exited()
                 self._has_ended(child)
 
     def _obey(self, command: dict[str, Any]) -> None:
@@ -276,6 +281,13 @@ class StepManager:
         while self.ending.epilog and not self.ending.is_defied:
             self._serve()
 
+    def _await_shutdown_signal(self) -> None:
+        """Wait briefly for SIGTERM if the node may be shutting down: the daemon is gone, or a task died of it."""
+        statuses = (child.wait_status for child in self.tasks if not child.is_told_to_end)
+        if not self.control.is_connected or any(status in shutdown.SIGTERM_STATUSES for status in statuses):
+            while not self._sigterm.interrupted and (remaining_ms := self._sigterm.remaining_skew_ms()):
+                self._serve(remaining_ms)
+
     def _linger(self) -> None:
         """Gives what the tasks have left a moment: a filter, as of `exec > >(tee log)`, holds their last words."""
         until_s = time.monotonic() + LINGER_S
@@ -307,10 +319,18 @@ class StepManager:
             self._serve(200)
 
     def _sweep(self) -> None:
-        """Has the step's scratch folder removed. Nothing is killed meanwhile, also of a step that was cancelled."""
-        until_s = time.monotonic() + SWEEP_S
+        """Delete the step's containers and then its scratch directory, even if its cgroup has no memory left."""
+        if self.plan.get("container"):
+            with contextlib.suppress(OSError):
+                beside_tasks.as_user(self.plan, self.cgroup, partial(containers.delete, self.plan))
+            self._await_cleanup()
         with contextlib.suppress(OSError):
-            beside_tasks.as_user(self.plan, None, partial(scratch.sweep, self.plan))
+            beside_tasks.as_user_unconfined(self.plan, partial(scratch.sweep, self.plan))
+        self._await_cleanup()
+
+    def _await_cleanup(self) -> None:
+        """Give a cleanup process `SWEEP_S` to finish, even in a cancelled step, and then kill what is left."""
+        until_s = time.monotonic() + SWEEP_S
         while self._has_children() and time.monotonic() < until_s:
             self.loop.serve(200)
         self._kill_the_rest()
@@ -328,6 +348,7 @@ class StepManager:
             "started_s": self.started_s,
             "ended_s": time.time(),
             "unkillable": self.unkillable,
+            "interrupted": self._sigterm.interrupted,
         }
         self._report(status | self._outcome())
 
