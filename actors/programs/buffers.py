@@ -23,6 +23,7 @@ from flurm.core.records.buffers import PLUGIN
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.statuses import exit_parts
 from flurm.extras import lacking
+from flurm.interpreter import interpreter_environment
 
 __all__ = ["answered", "check", "order_of"]
 
@@ -55,10 +56,10 @@ def order_of(asked: Asked, run: int, limit_s: int, cluster: Cluster, config: Con
         "constants": CONSTANTS | {"CLUSTER_NAME": config.cluster_name, "SLURM_BB_BUSY": "BUSY"},
     }  # fmt: skip
     kept = {name: os.environ[name] for name in ("LUA_PATH", "LUA_CPATH") if name in os.environ}
-    environment = {"PATH": os.environ.get("PATH", os.defpath), **kept}
+    environment = {"PATH": os.environ.get("PATH", os.defpath), **kept, **interpreter_environment()}
     return {
         "run": run,
-        "argv": [sys.executable, "-I", "-S", str(_CALLER)],
+        "argv": [sys.executable, "-P", "-S", str(_CALLER)],
         "env": environment | ({"SLURM_CONF": config.slurm_conf} if config.slurm_conf else {}),
         "names": {},
         "files": files | {"CALL": json.dumps(call), "ANSWER": ""},

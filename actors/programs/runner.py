@@ -34,6 +34,7 @@ from flurm.core.commands import BufferCallDone, ProgramDone
 from flurm.core.records.buffers import Function
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import ProgramRun
+from flurm.interpreter import interpreter_environment
 from flurm.storage.errors import StorageError
 from flurm.threads import helper
 
@@ -83,8 +84,8 @@ class Keeper:
         self._number, self._tell = number, tell
         self._orders: SimpleQueue[dict[str, Any] | None] = SimpleQueue()
         self._process = subprocess.Popen(
-            [sys.executable, "-I", "-S", str(_KEEPER)], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-            env={"LC_ALL": "C.UTF-8"}, start_new_session=True,
+            [sys.executable, "-P", "-S", str(_KEEPER)], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+            env=interpreter_environment() | {"LC_ALL": "C.UTF-8"}, start_new_session=True,
         )  # fmt: skip
         helper("tells the keeper of programs what to run", self._write).start()
         helper("hears from the keeper of programs", self._read).start()

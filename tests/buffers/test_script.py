@@ -22,6 +22,7 @@ from protocol.messages import BurstBufferStatusRequest
 from protocol.versions import NEWEST
 from tests.buffers.site import Depot
 from tests.core.world import ALICE, BOB
+from tests.support.module_python import require_library_path
 from tests.thorough import thorough_only
 
 SITE = Depot()
@@ -151,3 +152,8 @@ def test_the_calls_of_one_user_leave_room_for_those_of_another(tmp_path, monkeyp
     assert begun == [jobs[0], jobs[2]]
     programs.ended(runner.Ended(site.job(jobs[0]).buffer.run), site.cluster, site.now_s)
     assert begun[2:] == [jobs[1]]
+
+
+def test_script_runs_under_a_python_that_needs_the_library_path_of_the_daemon(tmp_path, monkeypatch):
+    require_library_path(tmp_path, monkeypatch)
+    assert done(tmp_path, Function.DATA_IN, "function slurm_bb_data_in() return 1, 'ran' end").failure == "ran"

@@ -21,6 +21,7 @@ from typing import Any
 import structlog
 
 from flurm.config import ConfigError
+from flurm.interpreter import package_environment
 from flurm.node.run_program import patiently
 
 __all__ = ["Broken", "Resident", "check_loads", "run_hook"]
@@ -128,7 +129,7 @@ class _Aside:
             stdout=subprocess.PIPE,
             bufsize=0,
             cwd="/",
-            env={"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": str(Path(__file__).resolve().parents[3])},
+            env=package_environment(),
             process_group=0,
         )
         assert self._process.stdin is not None and self._process.stdout is not None
