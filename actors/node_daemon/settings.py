@@ -20,7 +20,7 @@ from flurm.config.slurmconf import read
 from flurm.config.slurmconf.companions import CGROUP_CONF
 from flurm.config.topology import address_variables
 from flurm.core.records.gres import GPU
-from flurm.node import cgroups, inventory
+from flurm.node import cgroups, inventory, systemd_scope
 from flurm.node.cards.conf import cards_of
 from flurm.node.cards.detect import Machine
 from flurm.node.cards.granted import NO_EQUIPMENT, Equipment
@@ -172,7 +172,7 @@ def _resources(config: Config, name: str, hostname: str, gres: str | None) -> di
     machine = Machine(inventory.core_cpus())
     cards = cards_of(name, gres, folder, machine, detects=detects, as_slurmd=config.slurm_conf is not None)
     said = _cgroup_conf(Path(folder, CGROUP_CONF.file))
-    confines = cgroups.confined(cgroups.delegated_root())
+    confines = cgroups.confined(systemd_scope.job_cgroup_root())
     return {
         "equipment": Equipment(cards, "devices" in confines and said.get("ConstrainDevices", "").lower() not in _NO),
         "confines": confines,

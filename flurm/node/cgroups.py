@@ -6,8 +6,8 @@ where nobody else keeps groups in it: the system's slices, a session's scope and
 left alone. It has a group for each job, and in that one for each step.
 
 Devices are kept apart in any such subtree. Memory, CPUs and processes take controllers, which a group hands down only
-if it has no process itself: the daemon needs a group of its own below the unit's. Without, the step manager binds with
-affinity and watches the memory itself.
+if it has no process itself: the jobs need their own scope (see `systemd_scope`), or the daemon a subgroup of its unit.
+Otherwise the step manager binds with affinity and watches the memory itself.
 """
 
 from __future__ import annotations

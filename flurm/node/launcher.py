@@ -28,7 +28,7 @@ from typing import Any
 
 import structlog
 
-from flurm.node import cgroups, ends, outputs, private_dirs, spool
+from flurm.node import cgroups, ends, outputs, private_dirs, spool, systemd_scope
 from flurm.node.environment import USUAL_PROPAGATION, Propagation
 from flurm.node.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.held_orders import HeldOrders
@@ -86,11 +86,13 @@ class Launcher:
         self.spool_dir = Path(spool_dir)
         self.node_name = node_name
         self.working_cluster = working_cluster
-        self.zygote = ZygoteProcess(self.spool_dir)
+        self.zygote = ZygoteProcess(self.spool_dir, use_cgroups=use_cgroups)
         self._on_event = on_event
         self._host = socket.gethostname().partition(".")[0]
-        root = cgroups.delegated_root() if use_cgroups else None
+        root = systemd_scope.job_cgroup_root() if use_cgroups else None
         self._cgroup_root = str(root) if root else ""
+        # Jobs that were adopted from an earlier release have their cgroups below the daemon's own unit.
+        self._unit_cgroup = cgroups.delegated_root(prepares=False) if root else None
         self._steps: dict[StepKey, ManagerLine] = {}
         self._resting = Resting()
         self._held = HeldOrders(self.spool_dir)
@@ -177,8 +179,8 @@ class Launcher:
 
     def release(self, job_id: int) -> None:
         """Removes what the steps of a job that is over have had in common."""
-        if self._cgroup_root:
-            cgroups.job_group(self._cgroup_root, job_id).remove()
+        for root in filter(None, (self._cgroup_root, self._unit_cgroup)):
+            cgroups.job_group(str(root), job_id).remove()
         if (note := private_dirs.give_up(self.spool_dir, job_id)) is not None:
             _remove_folders([note])
 

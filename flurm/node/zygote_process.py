@@ -13,7 +13,8 @@ from pathlib import Path
 
 import structlog
 
-from flurm.node import file_limit
+from flurm.interpreter import package_environment
+from flurm.node import file_limit, systemd_scope
 from flurm.portable.sockets import message_pair, send_message
 
 __all__ = ["ZygoteProcess"]
@@ -26,9 +27,10 @@ log = structlog.get_logger(__name__)
 class ZygoteProcess:
     """The process that forks for a daemon with threads; for one thread at a time."""
 
-    def __init__(self, spool_dir: Path) -> None:
+    def __init__(self, spool_dir: Path, *, use_cgroups: bool = False) -> None:
         self.module = "flurm.node.zygote"
         self._spool_dir = spool_dir
+        self._use_cgroups = use_cgroups
         self._process: subprocess.Popen[bytes] | None = None
         self._requests: socket.socket | None = None
 
@@ -40,7 +42,6 @@ class ZygoteProcess:
     def start(self) -> None:
         """Starts it."""
         ours, theirs = message_pair()
-        package_root = Path(__file__).resolve().parents[2]
         native = {"FLURM_NATIVE": os.environ.get("FLURM_NATIVE", "")}
         arguments = (self._spool_dir.resolve(), theirs.fileno(), file_limit.as_given())
         with theirs:
@@ -49,8 +50,10 @@ class ZygoteProcess:
                 pass_fds=(theirs.fileno(),),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
-                env={"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": str(package_root)} | native,
+                env=package_environment() | native,
             )
+        if self._use_cgroups:
+            systemd_scope.attach(self._process.pid)
         self._requests = ours
         log.debug("zygote started", pid=self._process.pid)
 

@@ -120,7 +120,8 @@ def test_one_machine_runs_a_job_that_outlives_a_restart_of_both_units_in_a_cgrou
         machine.within("alone", "systemctl restart flurm flurmd; systemctl reload flurm; touch /home/user/go")
         until(lambda: machine.within("alone", "sacct -S now-1day -nXPo state", "user") == "COMPLETED\n", PATIENCE_S)
         output = (machine.volume("home") / "user/out").read_text()
-        assert re.search(r"^0::/system.slice/flurmd.service/.*job", output, re.MULTILINE) and output.endswith("user\n")
+        assert re.search(r"^0::/system.slice/flurmd-jobs.scope/.*job", output, re.MULTILINE)
+        assert output.endswith("user\n")
         assert machine.within("alone", "flurm status").count("failing") == 0
         pid = machine.within("alone", "systemctl show --value -p MainPID flurm").strip()
         status = machine.within("alone", f"cat /proc/{pid}/status")

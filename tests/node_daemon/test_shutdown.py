@@ -1,4 +1,4 @@
-"""What the node daemon reports about jobs that were running at an orderly shutdown."""
+"""Tests of the node daemon's reports about jobs that were running at an orderly shutdown."""
 
 import contextlib
 import os

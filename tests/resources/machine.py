@@ -61,7 +61,7 @@ def _kernel() -> Path:
     return folder
 
 
-def run(script: str, argument: str = "") -> str:
+def run(script: str, argument: str = "", *, cpus: int = 8) -> str:
     """What it prints as root, after `inside/boot`. The ends of the daemons' logs go to stderr."""
     boot, path = _kernel(), f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
     with tempfile.TemporaryDirectory() as out:
@@ -71,7 +71,7 @@ def run(script: str, argument: str = "") -> str:
             "qemu-system-x86_64",
             *f"{_SHAPE} {own}".split(),
             "-append",
-            "console=ttyS0 quiet panic=1 mitigations=off",
+            f"console=ttyS0 quiet panic=1 mitigations=off nr_cpus={cpus}",
         ]
         done = subprocess.run(
             ["timeout", str(PATIENCE_S), *words], stdin=subprocess.DEVNULL, capture_output=True, check=False

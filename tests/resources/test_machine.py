@@ -1,10 +1,15 @@
 """What only a kernel can show, in a virtual machine."""
 
+import compileall
+
 import pytest
 
+from tests.deploy.images import DEPLOY
 from tests.resources import machine
 from tests.resources.table import HERE
+from tests.slurm.roots import SID
 from tests.thorough import thorough_only
+from tests.upgrade import released
 
 pytestmark = [
     thorough_only,
@@ -28,6 +33,27 @@ left behind: /sys/fs/cgroup/flurmd.service /sys/fs/cgroup/flurmd.service/daemon
 with ConstrainDevices=no: card0 card1 card2 alias []
 a card is gone: gres/gpu count reported lower than configured (2 < 3)
 """
+UNIT = DEPLOY / "systemd" / "flurmd.service"
+IN_SCOPE = """\
+oversized: OUT_OF_MEMORY in flurmd-jobs.scope
+restarted: COMPLETED in flurmd-jobs.scope
+rebooted: COMPLETED in flurmd-jobs.scope flurmd-jobs.scope
+"""
+"""Each job's final state, and the unit of each of its runs."""
+
+
+def test_jobs_get_a_scope_under_the_unit_of_slurmd():
+    output = machine.run("systemd", "/lib/systemd/system/slurmd.service -", cpus=1)
+    assert output == IN_SCOPE.replace("flurmd", "slurmd")
+
+
+@pytest.mark.parametrize("systemd", ["installed", "newest"])
+def test_jobs_of_an_earlier_release_are_adopted_and_new_jobs_get_a_scope(tmp_path, systemd):
+    usr = SID.ensure() / "usr" if systemd == "newest" else "-"
+    release = released.unpack(tmp_path, released.SECOND)
+    compileall.compile_dir(release, quiet=1)
+    output = machine.run("systemd", f"{UNIT} {usr} {release}", cpus=1)
+    assert output == "adopted: COMPLETED in flurmd.service\n" + IN_SCOPE
 
 
 def test_jobs_cannot_have_each_others_cards_cores_memory_or_folders():

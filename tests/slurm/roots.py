@@ -103,6 +103,7 @@ SID = Root(
         "slurm-wlm-jwt-plugin",
         "slurmdbd",
         "slurmrestd",
+        "systemd",
     ),
     ("usr/lib/*/slurm-wlm/libslurmfull.so", "usr/bin/srun", "usr/sbin/slurmd", "usr/sbin/slurmdbd", _RESTD),
 )

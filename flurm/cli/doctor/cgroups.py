@@ -30,4 +30,4 @@ def check(place: Place) -> Iterator[Finding]:
     elif (root := cgroups.delegated_root(prepares=False)) is None:
         yield note(f"none is delegated to this process: {_WITHOUT}", service)
     else:
-        yield ok(f"jobs get theirs below {root}")
+        yield ok(f"{root} is delegated, so jobs get cgroups")

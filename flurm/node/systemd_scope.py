@@ -1,0 +1,104 @@
+"""The transient systemd scope that holds a node's jobs.
+
+A cgroup that enables controllers for its children cannot contain processes. If jobs lived below the daemon's service,
+systemd could therefore not start a new daemon in it while a job runs. They get a delegated scope beside it instead:
+
+    system.slice/flurmd.service             the daemon, prologs and epilogs
+    system.slice/flurmd-jobs.scope/
+        system                              the zygote, the step managers, and a `sleep` that keeps the scope active
+        flurm-job42/job00042.0.batch        the tasks of one step
+
+Only root may create such a scope. Other daemons, and those without systemd, use the cgroup that was delegated to them.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import subprocess
+from pathlib import Path
+
+import structlog
+
+from flurm.node import cgroups
+
+__all__ = ["attach", "job_cgroup_root"]
+
+TIMEOUT_S = 20.0
+_SYSTEMD_RUNTIME_DIR = Path("/run/systemd/system")
+_MANAGER_GROUP = "system"
+
+log = structlog.get_logger(__name__)
+
+
+def job_cgroup_root() -> Path | None:
+    """Return the cgroup below which jobs get theirs, or None. Raises OSError if a stopped scope does not start."""
+    service = _service_with_scope()
+    return _ensure_scope(service).path.parent if service else cgroups.delegated_root()
+
+
+def attach(pid: int) -> None:
+    """Move a process into the scope, if this daemon uses one. A scope that was stopped is started again."""
+    if service := _service_with_scope():
+        try:
+            _ensure_scope(service).enter(pid)
+        except OSError as error:
+            log.error("cannot enter the systemd scope for jobs; restart the node daemon", error=str(error))
+
+
+@functools.cache
+def _service_with_scope() -> Path | None:
+    """Return the cgroup of the daemon's service if a scope could be started for it. This is decided once."""
+    service = cgroups.delegated_root(prepares=False)
+    if service is None or os.geteuid() != 0 or not _is_system_service(service):
+        return None
+    try:
+        _ensure_scope(service)
+    except OSError as error:
+        log.warning("cannot create a systemd scope for jobs; they stay in the daemon's unit", error=str(error))
+        return None
+    return service
+
+
+def _is_system_service(group: Path) -> bool:
+    ancestors = group.parent.relative_to(cgroups.MOUNT).parts
+    in_slice = all(name.endswith(".slice") for name in ancestors)
+    return group.suffix == ".service" and in_slice and _SYSTEMD_RUNTIME_DIR.is_dir()
+
+
+def _scope_path(service: Path) -> Path:
+    return service.with_name(f"{service.stem.replace('@', '-')}-jobs.scope")
+
+
+def _ensure_scope(service: Path) -> cgroups.StepGroup:
+    """Start and prepare the scope, or finish doing so, and return the step managers' cgroup. Raises OSError."""
+    scope = cgroups.StepGroup(_scope_path(service))
+    if not scope.count("cgroup.events", "populated"):
+        _start_scope(service)
+    managers = cgroups.StepGroup(scope.path / _MANAGER_GROUP)
+    managers.path.mkdir(exist_ok=True)
+    for pid in scope.members():
+        managers.enter(pid)
+    scope.hand_down()
+    return managers
+
+
+def _start_scope(service: Path) -> None:
+    slice_name = "-.slice" if service.parent == cgroups.MOUNT else service.parent.name
+    argv = [
+        "systemd-run", "--scope", "--quiet", "--collect", f"--description=Jobs of {service.name}",
+        f"--unit={_scope_path(service).name}", f"--slice={slice_name}",
+        "--property=Delegate=yes", "--property=TasksMax=infinity",
+        # Units stop in reverse order: first the daemon, then the jobs, and then their file systems and the network.
+        f"--property=Before={service.name}", "--property=After=remote-fs.target network.target",
+        "/bin/sh", "-c", "sleep infinity > /dev/null 2>&1 &",
+    ]  # fmt: skip
+    try:
+        result = subprocess.run(
+            argv, stdin=subprocess.DEVNULL, capture_output=True, cwd="/", env={"PATH": os.defpath},
+            start_new_session=True, timeout=TIMEOUT_S, check=False,
+        )  # fmt: skip
+    except subprocess.TimeoutExpired as error:
+        raise TimeoutError(f"systemd-run did not finish within {TIMEOUT_S:g} s") from error
+    if result.returncode:
+        raise OSError(f"systemd-run failed: {result.stderr.decode(errors='replace').strip()}")
