@@ -269,6 +269,8 @@ class StateManager(GenServer[ControllerEnvironment]):
             return NoReply(state)
         if isinstance(request, m.Reload):
             self._give_up_charge(state)
+            if self.system.env.accounts is not None:
+                self.system.env.accounts.discard_divergent_history(state.index)
             self._load(state)
             self.reply(sender, None)
             return NoReply(state)

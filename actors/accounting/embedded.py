@@ -64,7 +64,7 @@ class Embedded(Keeper):
         self._recovery = recovery.Recovery(self, self._env, self._others)
         self._failover = query_failover.QueryFailover(self, self._env, self._others)
         self._maintenance: Future[bool] | None = None
-        self.books.bring, self.books.check = self._bring, self._end_undone_runs
+        self.books.bring, self.books.check = self._bring, self._before_write
         if self.books.is_restored and self._env.store.snapshot is not None:
             self._restored_s = int(time.time()) - 1
         if self._lacks_a_log():
@@ -158,6 +158,15 @@ class Embedded(Keeper):
             raise Away("no other controller with a healthy history is reachable; nothing was changed")
         self.books.request_rebuild()
 
+    def _before_write(self) -> None:
+        if not self.has_copies:  # a store of its own is rebuilt after the repair, but a shared database is not
+            self._check_not_diverged()
+        self._end_undone_runs()
+
+    def _check_not_diverged(self) -> None:
+        if self._env.published.is_diverged:
+            raise Away("this controller's state has diverged, so its accounting records cannot be trusted")
+
     def _end_undone_runs(self) -> None:
         """Jobs that waited in the backup may start sooner than the census is taken, and would overwrite their runs."""
         if (at_s := self._restored_s) is None or not (self.books.is_restored and self.leads):
@@ -200,6 +209,8 @@ class Embedded(Keeper):
 
         def work() -> None:
             try:
+                if kind != SPEND:
+                    self._check_not_diverged()
                 answer(served[kind](payload))
             except (Away, OSError, msgspec.DecodeError) as error:
                 answer.fail(str(error))

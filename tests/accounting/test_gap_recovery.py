@@ -6,10 +6,10 @@ import shutil
 import pytest
 
 from actors.accounting import embedded
+from actors.names import STATE_MANAGER
 from flurm.accounting.books import Books
 from flurm.accounting.errors import Away
-from protocol import messages as w
-from protocol.constants import DbdMessageType as Dbd
+from flurm.otp.debug import replace_state
 from tests.accounting.replicas import TIMEOUT_S, Replicas, daemon, database_server
 from tests.application.controllers import until
 from tests.application.three import NAMES
@@ -102,6 +102,7 @@ def test_sqlite_store_is_filled_from_the_rows_and_queues_of_peers_that_cannot_wr
         cluster.await_all_jobs(cluster.stored, "c3")
 
 
+@thorough_only
 def test_lost_store_is_copied_although_no_log_entry_follows_the_snapshot(tmp_path):
     with Replicas(tmp_path) as cluster:
         cluster.run_jobs(2)
@@ -111,14 +112,15 @@ def test_lost_store_is_copied_although_no_log_entry_follows_the_snapshot(tmp_pat
 
 @thorough_only
 def test_history_derived_from_a_divergent_state_is_replaced(tmp_path):
+    def shift_job_ids(state):
+        state.cluster = state.cluster.with_(next_job_id=100)
+        return state
+
     with Replicas(tmp_path) as cluster:
         cluster.run_jobs(2)
-        keeper, index = cluster.env("c3").accounts, cluster.applied("c3")
-        with keeper.books.current().writing() as connection:
-            connection.exec_driver_sql("UPDATE flurm_jobs SET jobid = jobid + 100")
-        keeper.note(index + 5, 1, [(Dbd.DBD_JOB_START, w.DbdJobStart(job_id=99))])
-        keeper.books.outbox.save()
-        keeper.discard_divergent_history(index)
+        replace_state(cluster.controllers["c3"].system, STATE_MANAGER, shift_job_ids)
+        cluster.run_jobs(2)
+        until(lambda: cluster.env("c3").verifier.repairs, TIMEOUT_S)
         cluster.run_jobs(1)
         cluster.await_all_jobs(cluster.stored, "c3")
 
