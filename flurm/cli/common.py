@@ -126,7 +126,15 @@ class NoSocket(NotRunning):
     """A process has the state directory, and nobody listens there."""
 
 
-class NotYours(click.ClickException):
+class NoControlAccess(click.ClickException):
+    """The user's cluster has no control socket that this user can reach. Slurm RPCs may still work."""
+
+
+class RunsElsewhere(NotRunning, NoControlAccess):
+    """The user's cluster is run by another user or on another host."""
+
+
+class NotYours(NoControlAccess):
     """The control socket belongs to another user."""
 
 
@@ -215,17 +223,18 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
             f" If it has ended, start one with `{starter_of(config)}`"
         )
     if _is_roots(config):
-        return NotRunning(
+        return RunsElsewhere(
             f"the cluster of this machine is root's ({MACHINE_STATE}): be root for this command; `flurm sbatch`,"
             f" `squeue`, `sinfo`, `scancel` and `scontrol` serve everybody. None of your own runs ({config.state_dir})"
         )
     if slurm_conf := others_slurm_conf(config):
-        return NotRunning(
+        return RunsElsewhere(
             f"no controller is running on {config.state_dir}, and the cluster of {slurm_conf} takes this command on a"
             " controller's host, from root or SlurmUser; `flurm queue`, `why` and Slurm's commands serve everybody."
             " After a `flurm start` your jobs would go to a cluster of your own"
         )
-    return NotRunning(
+    is_remote = config.own_address is None and not os.access(f"{config.state_dir}/raft", os.F_OK)
+    return (RunsElsewhere if config.controllers and is_remote else NotRunning)(
         f"no controller is running on {config.state_dir}; start one with `{starter_of(config)}`"
         " (or give the --config that the running one was started with)"
     )

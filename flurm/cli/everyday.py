@@ -11,13 +11,16 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.forms import with_form
+from flurm.cli import job_hints
+from flurm.cli.forms import slurm_duration, with_form
 from flurm.client import submitting
 from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller, configured
 from flurm.client.errors import CommandError, NotSetUp, Refused
 from flurm.client.main import run
 from flurm.client.options import Given, UsageError, flag, parse, takes
+from flurm.client.sbatch.directives import parts_of
+from flurm.client.sbatch.request import Script
 from protocol.messages import JobDescription
 
 __all__ = ["PASSES_ON", "as_slurms", "cluster", "config_among", "described", "say", "submitted", "wants_parsable"]
@@ -72,24 +75,50 @@ def described(words: Sequence[str], controller: Controller, *, may_be_array: boo
     given, command = _parsed(words)
     if "wait" in dict(given):  # else it would be short for --wait-all-nodes, and take the command for its value
         raise click.UsageError("--wait is for `flurm sbatch`; `flurm run` and `flurm wait` wait for a job")
-    given = [(name, value) for name, value in given if name != "config"]
+    given = [
+        (name, slurm_duration(value) if value and name in ("time", "time_min") else value)
+        for name, value in given
+        if name != "config"
+    ]
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
     submit_line = f"{click.get_current_context().command_path} {shlex.join(words)}"
-    script = submitting.script_of(command, is_line=len(command) == 1)
+    # With --chdir, a relative path such as ./job.sh is a command in that directory, not the file here.
+    is_elsewhere = "chdir" in dict(given) and "/" in command[0] and not command[0].startswith("/")
+    is_script = not is_elsewhere and submitting.is_batch_script(command[0])
+    script = _batch_script(command) if is_script else submitting.script_of(command, is_line=len(command) == 1)
     job = submitting.described(script, given, submit_line, controller)
     if job.array_inx and not may_be_array:
         raise click.UsageError("an array has no single output: use `flurm submit`, then `flurm wait` and `flurm logs`")
-    if path := submitting.unheeded_lines(command):
-        say(f"the #SBATCH lines of {path} do not count here: `flurm sbatch {path}` goes by them")
+    if not is_script and (path := submitting.unheeded_lines(command)):
+        name = path.removeprefix("./")
+        words = (
+            [str(click.get_current_context().command.name), name]
+            if submitting.is_batch_script(name)
+            else ["sbatch", path]
+        )
+        say(f"the #SBATCH lines of {path} are ignored when it runs as a command; use `flurm {shlex.join(words)}`")
     if command[1:] and " " in command[0] and not os.path.exists(command[0]):  # noqa: PTH110 it may be too long
         say(f"{command[0]!r} is taken for a program's name, since words follow it: options go before it")
     return job
 
 
+def _batch_script(command: list[str]) -> Script:
+    from flurm.client.sbatch.command import read_script
+
+    script = read_script(command)
+    if len(parts_of(script.text)) > 1:
+        raise CommandError(f"{script.name} is a heterogeneous job; submit it with `flurm sbatch {shlex.join(command)}`")
+    return script
+
+
 def submitted(job: JobDescription, controller: Controller) -> int:
     """Its id."""
-    job_id, said = submitting.submit(job, controller, say)
+    try:
+        job_id, said = submitting.submit(job, controller, say)
+    except Refused as error:
+        job_hints.explain_rejection(error, controller)
+        raise
     for each in said:
         say(each)
     return job_id

@@ -2,13 +2,23 @@
 
 import re
 
-__all__ = ["with_form"]
+__all__ = ["slurm_duration", "with_form"]
+
+_DURATION = re.compile(r"(?:(\d{1,9})d)?(?:(\d{1,9})h)?(?:(\d{1,9})m(?:in)?)?(?:(\d{1,9})s)?", re.ASCII | re.I)
 
 _FORMS = (
     ("time|time-min", "minutes, or a form such as 2:00:00 (two hours) or 1-12 (a day and a half)"),
     ("mem|mem-per-cpu|mem-per-gpu|tmp", "a whole number with K, M, G or T, such as 1500M"),
     ("begin|deadline", "a form such as 16:00, now+2hours, tomorrow or 2030-01-31T16:00"),
 )
+
+
+def slurm_duration(text: str) -> str:
+    """Convert a duration with units, such as 2h or 1h30m, to minutes, rounding up. Return other text unchanged."""
+    if not text or (found := _DURATION.fullmatch(text)) is None:
+        return text
+    days, hours, minutes, seconds = map(int, found.groups("0"))
+    return str((days * 24 + hours) * 60 + minutes + (seconds + 59) // 60)
 
 
 def with_form(refusal: str) -> str:

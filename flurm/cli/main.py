@@ -28,52 +28,66 @@ CLIENT_COMMANDS = (
 )  # fmt: skip
 DAEMON_COMMANDS = {name: f"flurm.cli.{name}" for name in ("slurmctld", "slurmd", "slurmdbd")}
 """Module of each daemon that takes Slurm's command line."""
-COMMANDS = {
-    "start": "Start the controller in the background.",
-    "foreground": "Run the controller in this terminal.",
-    "stop": "Stop the controller; running jobs go on.",
-    "status": "Show how the controller and its cluster are.",
-    "doctor": "Check machine, ports, keys, clocks and names; say what to do.",
-    "run": "Submit a command, show its output, and end with its exit status.",
-    "submit": "Submit a command as a batch job.",
-    "queue": "List the jobs that wait or run.",
-    "show": "Show all that is known of a job.",
-    "why": "Tell why a job waits.",
-    "plan": "The timetable that is to be expected.",
-    "logs": "Show what a batch job has written.",
-    "wait": "Wait for jobs.",
-    "cancel": "Cancel jobs.",
-    "login": "Print a link that opens the web page in your name.",
-    "stats": "Your week: jobs, CPU time, efficiency, waiting time.",
-    "audit": "Who has cancelled, held, changed, drained or reconfigured what.",
-    "tree": "Show the supervision tree of the running controller.",
-    "cluster": "The controllers of this cluster, who leads, and changes to both.",
-    "scheduler": "How the scheduler is, a cycle by hand, why a job waits.",
-    "nodes": "What nodes there are, what is free, why one does not register.",
-    "drain": "Take no new jobs.",
-    "resume": "Take new jobs again.",
-    "backup": "The cluster's state in one file, and back.",
-    "storage": "Check, show and repair a state directory.",
-    "log-level": "What the running controller logs.",
-    "top": "The processes that use most.",
-    "trace": "The messages of one process as they come and go.",
-    "observer": "The tree, processes, jobs, nodes and load, live in this terminal.",
-    "upgrade": "Go to another release while everything goes on.",
-    "reload": "Load one module anew.",
-    "versions": "Which releases run, ran before, and lie ready.",
-    "release": "Make and compare releases.",
-    "eval": "Evaluate one expression in the running controller.",
-    "remote_console": "A Python prompt in the running controller.",
-    "simulate": "The whole tree on simulated machines, with faults; or a workload on a configuration.",
-    "wire": "Decode, check, show and record Slurm messages.",
-    "cert": "Certificates with which controllers prove themselves to each other.",
-    "check-config": "Tell what is wrong with a slurm.conf, and what will differ under FLURM.",
-    "import": "Begin with the jobs, node states and changes of a running slurmctld.",
-    "install-links": "Put programs named slurmctld and slurmd, or sbatch and its kin, into a directory.",
-    "client-config": "Print the slurm.conf that Slurm's own clients need.",
-    "completion": "Completion of commands, jobs, nodes and partitions for bash, zsh or fish.",
-    "man-pages": "Write the manual pages of all commands.",
+COMMAND_GROUPS = {
+    "Jobs": {
+        "run": "Run a command as a job and stream its output.",
+        "submit": "Submit a command or script as a batch job.",
+        "queue": "List pending and running jobs.",
+        "logs": "Print the output of a batch job.",
+        "show": "Show the details of a job.",
+        "why": "Explain why a job is pending.",
+        "wait": "Wait for jobs to finish.",
+        "cancel": "Cancel jobs.",
+        "plan": "Show when and where jobs are expected to run.",
+        "stats": "Summarize your recent jobs and CPU usage.",
+        "login": "Print a login link for the web UI.",
+    },
+    "Cluster": {
+        "start": "Start the controller in the background.",
+        "stop": "Stop the controller; running jobs continue.",
+        "status": "Show the health of the cluster.",
+        "nodes": "List nodes, diagnose them and manage join tokens.",
+        "doctor": "Check this host for problems and suggest fixes.",
+        "foreground": "Run the controller in the foreground.",
+    },
+    "Administration": {
+        "cluster": "Manage the controllers and their Raft leadership.",
+        "drain": "Stop accepting new jobs on the whole cluster.",
+        "resume": "Accept new jobs again after `flurm drain`.",
+        "backup": "Create, verify and restore backups.",
+        "cert": "Manage the controllers' TLS certificates.",
+        "audit": "Show the audit log of job and cluster changes.",
+        "storage": "Check, inspect and repair a state directory.",
+    },
+    "Setup and migration from Slurm": {
+        "check-config": "Validate a slurm.conf and list differences from Slurm.",
+        "import": "Import jobs or accounting data from Slurm.",
+        "install-links": "Install FLURM under Slurm's program names.",
+        "client-config": "Print a slurm.conf for Slurm's client commands.",
+        "completion": "Set up tab completion for bash, zsh or fish.",
+        "man-pages": "Install the man pages.",
+    },
+    "Upgrades": {
+        "upgrade": "Upgrade controllers without restarting them.",
+        "versions": "List the running, previous and available releases.",
+        "release": "Prepare and compare releases for `flurm upgrade`.",
+        "reload": "Reload one Python module in the running controller.",
+    },
+    "Debugging": {
+        "scheduler": "Show scheduler statistics or run a scheduling cycle.",
+        "log-level": "Show or change the controller's log level.",
+        "observer": "Monitor the cluster in a terminal UI.",
+        "tree": "Show the controller's supervision tree.",
+        "top": "Show the controller's busiest internal processes.",
+        "trace": "Trace the messages of one internal process.",
+        "eval": "Evaluate a Python expression in the controller.",
+        "remote_console": "Open a Python prompt in the controller.",
+        "simulate": "Simulate cluster faults or replay a workload.",
+        "wire": "Record and decode Slurm protocol messages.",
+    },
 }
+"""The summary of each command, under its heading in `flurm --help`."""
+COMMANDS = {name: summary for commands in COMMAND_GROUPS.values() for name, summary in commands.items()}
 
 
 class Commands(click.Group):
@@ -99,8 +113,11 @@ class Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """From the table: no line is cut short, and no command is imported."""
-        with formatter.section("Commands"):
-            formatter.write_dl(list(self.summaries.items()))
+        groups = COMMAND_GROUPS if self.summaries is COMMANDS else {"Commands": self.summaries}
+        width = max(map(len, self.summaries))
+        for heading, commands in groups.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summary) for name, summary in commands.items()])
 
 
 def _with_whole_lines(command: click.Command) -> click.Command:
@@ -113,7 +130,9 @@ def _with_whole_lines(command: click.Command) -> click.Command:
 @click.group(
     cls=Commands,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="With Slurm's own options: " + ", ".join((*CLIENT_COMMANDS, *DAEMON_COMMANDS)) + ".",
+    epilog="Slurm-compatible commands, run as `flurm NAME` with Slurm's options: "
+    + ", ".join((*CLIENT_COMMANDS, *DAEMON_COMMANDS))
+    + ".",
 )
 @click.version_option(__version__, prog_name="flurm")
 def group() -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
 from flurm.cli import join_tokens
-from flurm.cli.common import columns, json_option, read_config, show_result
+from flurm.cli.common import NoControlAccess, columns, json_option, read_config, show_result
 from flurm.cli.main import config_option
+from flurm.console.show import text
 from flurm.node import inventory
 from flurm.node.cards.conf import gres_text, lines_for
 from flurm.node.cards.detect import Machine, detected
@@ -24,7 +26,12 @@ def command() -> None:
 @json_option
 def list_nodes(config_path: Path | None, as_json: bool) -> None:
     """List every node: state, CPUs and memory in use, why it is out of service."""
-    show_result(read_config(config_path), "node_manager.list_nodes()", as_json, show=columns)
+    try:
+        show_result(read_config(config_path), "node_manager.list_nodes()", as_json, show=columns)
+    except NoControlAccess as denied:
+        from flurm.cli import user_view
+
+        user_view.show(config_path, denied, user_view.node_rows, None if as_json else columns)
 
 
 @command.command("available-resources")
@@ -32,7 +39,12 @@ def list_nodes(config_path: Path | None, as_json: bool) -> None:
 @json_option
 def available_resources(config_path: Path | None, as_json: bool) -> None:
     """Show what a job outside of reservations could get right now."""
-    show_result(read_config(config_path), "node_manager.available_resources()", as_json)
+    show_result(read_config(config_path), "node_manager.available_resources()", as_json, show=_resources_text)
+
+
+def _resources_text(found: dict[str, Any]) -> str:
+    totals = {name: value for name, value in found.items() if name != "by_node"}
+    return f"{text(totals)}\n\n{columns(found['by_node'])}".rstrip()
 
 
 @command.command("register-test")

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import columns, in_own_zone, read_config, show_result
+from flurm.cli.common import NoControlAccess, columns, in_own_zone, read_config, show_result
 from flurm.cli.main import config_option
 
 _LAYOUT = "%Y-%m-%d %H:%M"
@@ -22,7 +22,14 @@ def command(config_path: Path | None, days: int, as_json: bool) -> None:
 
     For administrators, on a controller's host. Everybody has the same on the page, as /timetable.
     """
-    show_result(read_config(config_path), f"scheduler.timetable({days})", as_json, timeout_s=60, show=_for_people)
+    try:
+        show_result(read_config(config_path), f"scheduler.timetable({days})", as_json, timeout_s=60, show=_for_people)
+    except NoControlAccess as denied:
+        from flurm.cli import user_view
+
+        user_view.show(
+            config_path, denied, lambda controller: user_view.plan(controller, days), None if as_json else _for_people
+        )
 
 
 def _for_people(found: dict[str, Any]) -> str:
@@ -33,6 +40,10 @@ def _for_people(found: dict[str, Any]) -> str:
         lines.append(f"There was no time to look beyond {until}.")
     if too_late := found.get("too_late"):  # an older controller does not tell
         lines.append(f"Too late for their deadlines: {', '.join(too_late)}")
-    if found["waiting"]:
+    if found.get("user_view"):
+        if found["waiting"]:
+            lines.append(f"Pending jobs without an estimated start before {until}: {found['waiting']}")
+        lines.append("Only jobs visible to you are shown, with the scheduler's current start time estimates.")
+    elif found["waiting"]:
         lines.append(f"Still waiting at {until}: {found['waiting']}")
     return "\n".join(lines)

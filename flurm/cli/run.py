@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import everyday, job_hints
 from flurm.cli.main import config_option
 from flurm.client import following, jobs, written
 from flurm.client.connection import Controller
@@ -31,6 +31,8 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
         output = written.Output(controller, coming)
         name = str(everyday.submitted(coming, controller))
         try:
+            for hint in job_hints.after_submission(int(name), coming, controller):
+                everyday.say(hint)
             job = following.show_output(name, controller, everyday.say, follows=True, output=output)
         except written.Removed as error:
             everyday.say(str(error))
@@ -45,6 +47,8 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             raise
     if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
         everyday.say(f"job {following.summary(job)}")
+    if jobs.base(job) == JobState.TIMEOUT:
+        everyday.say(f"job {name} reached its time limit of {job.time_limit} min; use --time to request more")
     return following.status_of(job)
 
 

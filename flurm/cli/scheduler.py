@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -20,7 +21,24 @@ def command() -> None:
 @json_option
 def status(config_path: Path | None, as_json: bool) -> None:
     """Show the plugin in use and the figures of its cycles."""
-    show_result(read_config(config_path), "scheduler.status()", as_json)
+    show_result(read_config(config_path), "scheduler.status()", as_json, show=_status_text)
+
+
+def _status_text(found: dict[str, Any]) -> str:
+    mean_us = found["total_us"] / max(found["cycles"], 1)
+    times_us = {"last": found["last_us"], "mean": mean_us, "max": found["longest_us"]}
+    lines = {
+        "plugin": found["plugin"],
+        "interval": f"{found['interval_s']:g} s",
+        "cycles": found["cycles"],
+        "cycle time": ", ".join(f"{name} {time_us / 1000:.1f} ms" for name, time_us in times_us.items()),
+        "queue length": found["queue_length"],
+        "jobs started": found["started"],
+        "plugin failures": found.get("failures"),
+        "problem": found.get("trouble"),
+        "note": found.get("note"),
+    }
+    return "\n".join(f"{label:16} {value}" for label, value in lines.items() if value is not None)
 
 
 @command.command("run-cycle")

@@ -73,11 +73,13 @@ def command(config_path: Path | None) -> None:
         click.echo(f"{config.member_name} is up (pid {status['pid']}) and waits {what_for(status, config)}")
     click.echo(f"log: {log_path}")
     if page := page_of(status):
-        click.echo(f"page: {page}")
+        click.echo(f"web UI: {page}")
     if not _serves(status):
         return
     if shutil.which("squeue") and not client_conf.is_found(config):
         click.echo(f"Slurm's own commands: export SLURM_CONF={shlex.quote(f'{config.state_dir}/{CLIENT_CONF}')}")
+    if limit_min := next((each.default_time for each in config.partitions if each.default), None):
+        click.echo(f"default job time limit: {limit_min} min (use --time to request a different limit)")
     click.echo("next:")
     for each in _next_commands(config_path):
         click.echo(f"  {each}")

@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import ask, read_config
+from flurm.cli.common import NoControlAccess, ask, read_config
 from flurm.cli.main import config_option
 from flurm.cli.waiting import of_certificate, what_for
 from flurm.config import Config
@@ -36,7 +36,13 @@ _FAILURES = (
 def command(config_path: Path | None, as_json: bool) -> None:
     """Show how the controller and its cluster are. Exit status 1 where it is not healthy."""
     config = read_config(config_path)
-    status = ask(config, "/api/status?now")
+    try:
+        status = ask(config, "/api/status?now")
+    except NoControlAccess as denied:
+        from flurm.cli import user_view
+
+        user_view.show(config_path, denied, user_view.status, None if as_json else user_view.status_text)
+        return
     if as_json:
         click.echo(json.dumps(status, indent=2))
     else:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import everyday, job_hints
 from flurm.cli.main import config_option
 
 
@@ -20,6 +20,12 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
     Takes sbatch's other options about a job too.
     """
     with everyday.cluster(everyday.config_among(words, config_path)) as controller:
-        job_id = everyday.submitted(everyday.described(words, controller, may_be_array=True), controller)
-    click.echo(job_id if parsable or everyday.wants_parsable(words) else f"Submitted job {job_id}")
+        request = everyday.described(words, controller, may_be_array=True)
+        job_id = everyday.submitted(request, controller)
+        if parsable or everyday.wants_parsable(words):
+            click.echo(job_id)
+            return 0
+        click.echo(f"Submitted job {job_id}")
+        for hint in job_hints.after_submission(job_id, request, controller):
+            everyday.say(hint)
     return 0

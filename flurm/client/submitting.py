@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import shlex
+import shutil
 import textwrap
 import time
 from collections.abc import Callable, Sequence
@@ -24,7 +25,7 @@ from flurm.client.sbatch.request import Script, describe
 from protocol.constants import MessageType
 from protocol.messages import JobDescription, SubmitResponse
 
-__all__ = ["OPTIONS", "PATHS", "described", "script_of", "submit", "unheeded_lines", "unindented"]
+__all__ = ["OPTIONS", "PATHS", "described", "is_batch_script", "script_of", "submit", "unheeded_lines", "unindented"]
 
 OPTIONS = (
     *(field.option for field in JOB_FIELDS if field.option),
@@ -55,6 +56,18 @@ def script_of(command: Sequence[str], *, is_line: bool) -> Script:
     if _is_a_program(first) and (not is_line or _PLAIN_WORDS.fullmatch(line)):
         line = f"exec {line}"  # the shell would die of a signal that the program handles, and the job with it
     return Script(f"#!/bin/sh\n{line}\n", Path(first).name, [])
+
+
+def is_batch_script(word: str) -> bool:
+    """Return whether a word names a script file that the shell could not run as a command."""
+    if not _is_a_program(word) or shutil.which(word):
+        return False
+    with contextlib.suppress(OSError, ValueError):
+        if Path(word).is_file():
+            with Path(word).open("rb") as file:
+                head = file.read(4096)
+            return head.startswith(b"#!") or b"#SBATCH" in head
+    return False
 
 
 def unheeded_lines(command: Sequence[str]) -> str | None:

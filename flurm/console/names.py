@@ -11,7 +11,9 @@ import heapq
 import inspect
 import os
 import re
+import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from actors import messages as m
@@ -210,7 +212,13 @@ class Log(Part):
 
     def set_module_level(self, module: str, level: str | None) -> str:
         """Log from this level on for one module (`flurm_consensus`, `actors.net`, ...); None: as the rest."""
-        LEVELS.set(level, _python_module(self._system, module))
+        name = _python_module(self._system, module)
+        if name not in LEVELS.modules and not _module_exists(name):
+            raise Refused(
+                f"unknown module {module!r}: expected a process name from `flurm tree`, such as flurm_consensus, "
+                "or a Python module, such as actors.net"
+            )
+        LEVELS.set(level, name)
         return self.levels()
 
     def levels(self) -> str:
@@ -226,7 +234,19 @@ def _python_module(system: ControllerSystem, name: str) -> str:
     short = name.removeprefix("flurm_")
     if "." in short:
         return nesting.meant(short)
-    return nesting.own("actors." + {"protocol": "net", "scheduler": "scheduler_engine"}.get(short, short))
+    actor = nesting.own("actors." + {"protocol": "net", "scheduler": "scheduler_engine"}.get(short, short))
+    return actor if _module_exists(actor) else nesting.meant(name)
+
+
+def _module_exists(name: str) -> bool:
+    """Return whether a module is loaded or could be loaded later. Nothing is imported."""
+    if name in sys.modules:
+        return True
+    top, *parts = name.split(".")
+    paths = (Path(root, *parts) for root in getattr(sys.modules.get(top), "__path__", ()))
+    return all(map(str.isidentifier, parts)) and any(
+        path.is_dir() or path.with_suffix(".py").exists() for path in paths
+    )
 
 
 def _named(cluster: Cluster, name: int | str) -> Job | None:

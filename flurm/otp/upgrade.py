@@ -249,7 +249,7 @@ class Upgrader:
         except (OSError, UnicodeDecodeError) as error:
             raise UpgradeFailed(f"{path}: {error}") from error
         if source == self._loader.source(module):
-            return f"{module} has not changed"
+            return f"{module} has not changed: the running code is identical to {path}"
         held = module in self._modules_with_processes()
         self._carry_out((Instruction(UPDATE if held else LOAD, module),), {module: (Path(path), source)}, down=False)
         return f"{module} was loaded from {path}"

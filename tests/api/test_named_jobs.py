@@ -156,7 +156,7 @@ def test_logs_tells_of_a_job_that_was_cancelled_before_its_start(controller):
     assert said(logs, "12_5")[-1] == "flurm: job 12_5 was cancelled while it waited"
 
 
-@pytest.mark.parametrize(("option", "example"), [("--time=2h", "2:00:00"), ("--mem=1.5G", "1500M")])
+@pytest.mark.parametrize(("option", "example"), [("--time=2x", "2:00:00"), ("--mem=1.5G", "1500M")])
 def test_the_short_commands_tell_how_times_and_sizes_are_written(controller, option, example):
     with pytest.raises(click.ClickException, match=example), click.Context(run.command), everyday._in_own_words():
         everyday.described([option, "true"], controller, may_be_array=False)

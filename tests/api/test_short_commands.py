@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import everyday, main, run, stats, submit
+from flurm.cli import everyday, job_hints, main, run, stats, submit
 from flurm.client import following, submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -25,6 +25,7 @@ def site(monkeypatch):
     controller = Controller([], NoneSigner(0, 0, "here"))
     monkeypatch.setattr(everyday, "cluster", lambda _: contextlib.nullcontext(controller))
     monkeypatch.setattr(submitting, "submit", lambda *_: (7, []))
+    monkeypatch.setattr(job_hints, "after_submission", lambda *_: ())
     monkeypatch.setattr(following, "show_output", interrupted)
     monkeypatch.setattr(following, "end_of", interrupted)
 
@@ -55,6 +56,7 @@ def test_ctrl_c_while_waiting_is_no_failure_of_a_job(words, monkeypatch):
 def test_that_the_lines_of_a_batch_script_do_not_count_is_told(words, is_told, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --gpus=1\ntrue\n")
+    (tmp_path / "job.sh").chmod(0o755)
     assert ("#SBATCH lines" in CliRunner().invoke(submit.command, words).output) == is_told
 
 

@@ -128,7 +128,7 @@ def test_a_start_says_that_there_is_no_page_where_another_program_has_its_port(t
         shown = flurm("status", config=config).stdout
         flurm("stop", config=config)
     assert done.returncode == 0, done.stderr
-    assert f"page: none, and no metrics: http_port = {port}: Address already in use" in done.stdout
+    assert f"web UI: none, and no metrics: http_port = {port}: Address already in use" in done.stdout
     assert f"http_port = {port}: Address already in use" in shown
 
 

@@ -81,7 +81,7 @@ def follow_the_readme(machine: roots.Machine, installing: list[str], then: list[
         shell.types(*installing)
     with machine.shell(offline=True) as shell:  # the usual ports may be taken on this machine
         printed = shell.types(*then)
-        assert f"page: {address}\n" in printed
+        assert f"web UI: {address}\n" in printed
         assert printed.endswith("\nHello FLURM\n")
         with browser_beside(shell) as browser:
             page = browser.new_page()

@@ -22,6 +22,8 @@ EVALUATED = "/mnt/alice/evaluated"
 COMMANDS = {
     "eval": f"open({EVALUATED!r}, 'w')",
     "status": "",
+    "nodes list": "",
+    "plan": "",
     "tree": "",
     "stop": "",
     "trace": "flurm_job_manager",

@@ -17,13 +17,12 @@ from tests.thorough import thorough_only
 
 FLURM = str(PROGRAMS / "flurm")
 ADMINISTRATORS = (
-    "status",
     "tree",
     "stop",
     "drain",
     "eval 1",
     "cluster status",
-    "nodes list",
+    "nodes available-resources",
     "trace flurm_sup",
     "top",
 )
@@ -63,6 +62,8 @@ def test_who_may_not_administer_it_is_told_whose_it_is(machine):
         refused = run(machine, command)
         assert refused.exit == 1, command
         assert refused.stderr.startswith("Error: the cluster of this machine is root's (/var/lib/flurm)"), command
+    for command, expected in {"status": "(responding)", "nodes list": "IDLE", "plan": "visible to you"}.items():
+        assert expected in succeeded(run(machine, command))
 
 
 @thorough_only

@@ -79,7 +79,7 @@ class BadUsage(Exception):
 def parse(argv: Sequence[str], letters: str, words: Sequence[str] = ()) -> list[tuple[str, str]]:
     """The options in order, each with its value, as getopt(3) reads them. Raises BadUsage."""
     try:
-        given, rest = getopt.getopt(list(argv), letters, list(words))
+        given, rest = getopt.getopt(list(argv), letters, [*words, "help"])
     except getopt.GetoptError as error:
         raise BadUsage(str(error)) from None
     if rest:
@@ -98,7 +98,9 @@ def number(option: str, text: str) -> int:
 def asked_to_print(given: Sequence[tuple[str, str]], usage: str) -> bool:
     """Print usage or version where that was asked for, and tell so."""
     words = {word for word, _ in given}
-    if "-h" in words:
+    if "--help" in words:
+        print(usage, end="")
+    elif "-h" in words:  # Slurm's daemons print this to stderr.
         print(usage, end="", file=sys.stderr)
     elif "-V" in words:
         print(VERSION_TEXT)

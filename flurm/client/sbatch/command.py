@@ -45,7 +45,7 @@ from protocol.messages import (
     WillRunResponse,
 )
 
-__all__ = ["OPTIONS", "foretell", "run", "with_sizes_of_parts"]
+__all__ = ["OPTIONS", "foretell", "read_script", "run", "with_sizes_of_parts"]
 
 _WRAP = "#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{}\n"
 _FIRST_POLL_S, _LONGEST_POLL_S = 1.0, 10.0
@@ -126,6 +126,11 @@ def _script(typed: Mapping[str, str | None], operands: list[str]) -> Script:
     if not operands or operands[0] == "-":
         text = sys.stdin.buffer.read()
         return Script(_checked(text), "sbatch", ["/dev/stdin", *operands[1:]] if operands else [])
+    return read_script(operands)
+
+
+def read_script(operands: list[str]) -> Script:
+    """Read and validate the script file named by the first operand; the rest are its arguments. Raises CommandError."""
     path = _script_path(operands[0])
     try:
         text = Path(path).read_bytes()

@@ -1,0 +1,81 @@
+"""Hints from `flurm submit` and `flurm run`: the default time limit, and what the cluster has if a job is too large."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator
+
+from flurm.bridge.times import full_span
+from flurm.client import following, jobs
+from flurm.client.connection import Controller
+from flurm.client.errors import Refused
+from flurm.client.nodes import load_nodes
+from protocol.constants import INFINITE, NO_VAL, MessageType
+from protocol.errno import Errno
+from protocol.messages import JobDescription, JobInfo, PartitionInfoRequest, PartitionInfoResponse
+
+__all__ = ["after_submission", "explain_rejection"]
+
+_RESOURCE_ERRORS = (
+    Errno.ESLURM_INVALID_CPU_COUNT,
+    Errno.ESLURM_INVALID_GRES,
+    Errno.ESLURM_INVALID_NODE_COUNT,
+    Errno.ESLURM_INVALID_TASK_MEMORY,
+    Errno.ESLURM_REQUESTED_NODE_CONFIG_UNAVAILABLE,
+    Errno.ESLURM_TOO_MANY_REQUESTED_CPUS,
+)
+_GPU_COUNT = re.compile(r"(?:^|,)gpu(?::[^:,(]+)*:(\d+)(?=[,(]|$)")
+
+
+def explain_rejection(error: Refused, controller: Controller) -> None:
+    """Add the size of the cluster to the message of a job that was rejected for its resource request."""
+    if error.number in _RESOURCE_ERRORS and (capacity := _capacity(controller)):
+        error.message = f"{error.message or error}\n{capacity}"
+
+
+def after_submission(job_id: int, request: JobDescription, controller: Controller) -> Iterator[str]:
+    """Yield hints about a job that was accepted. The time limit is only mentioned at a terminal, not to scripts."""
+    try:
+        job = following.records_of(str(job_id), controller)[0]
+        is_too_large = jobs.is_pending(job) and _exceeds_partitions(job, controller)
+    except Refused:  # The job is submitted, so a missing hint must not make the command fail.
+        return
+    if is_too_large:
+        problem = f"job {job_id} cannot start because it needs more CPUs or nodes than partition {job.partition} has."
+        yield f"{problem} {_capacity(controller)}".rstrip()
+    elif sys.stderr.isatty() and request.time_limit == NO_VAL and job.time_limit not in (INFINITE, NO_VAL):
+        limit = f"{job.time_limit} min" if job.time_limit <= 120 else full_span(60 * job.time_limit)
+        yield f"job {job_id} has the default time limit of {limit}; use --time to request a different limit"
+
+
+def _exceeds_partitions(job: JobInfo, controller: Controller) -> bool:
+    """Compare sizes here, because the scheduler sets the job's pending reason only in its next cycle."""
+    if job.num_cpus <= 1:
+        return False
+    answer = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest())
+    too_small = {
+        each.name
+        for each in answer.partition_array
+        if job.num_cpus > each.total_cpus or job.num_nodes > each.total_nodes
+    }
+    return too_small.issuperset((job.partition or "").split(","))
+
+
+def _capacity(controller: Controller) -> str:
+    """Describe the nodes that this user may see, or return "" if there are none."""
+    try:
+        nodes = load_nodes(controller, flags=0)
+    except Refused:  # for example, under PrivateData=nodes
+        return ""
+    if not nodes:
+        return ""
+    cpus = _count(max(node.cpus_efctv or node.cpus for node in nodes), "CPU")
+    gpus = _count(max(sum(map(int, _GPU_COUNT.findall(node.gres or ""))) for node in nodes), "GPU")
+    size = f"{cpus}, {max(node.real_memory for node in nodes)} MiB of memory and {gpus}"
+    subject = "1 node with" if len(nodes) == 1 else f"{len(nodes)} nodes, each with at most"
+    return f"The cluster has {subject} {size}; see `flurm nodes list`."
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number or 'no'} {noun}{'s' * (number != 1)}"

@@ -1,0 +1,123 @@
+"""Commands do what a new user expects of them."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from flurm.cli import job_hints
+from flurm.cli.forms import slurm_duration
+from protocol.messages import NodeInfo
+from tests.first_minute.conftest import NODES
+from tests.first_minute.controllers import serving
+
+SCRIPT = "#!/bin/sh\n#SBATCH --job-name=from-script --time=5\ntrue\n"
+
+
+@pytest.fixture(scope="module")
+def config(tmp_path_factory):
+    with serving(tmp_path_factory.mktemp("new"), NODES + "cpus = 2\nmemory = 1000\n") as path:
+        yield path
+
+
+@pytest.fixture
+def run(flurm, config):
+    return lambda *words: flurm("--config", config, *words)
+
+
+def submitted(run, *words):
+    """Submit a job and return its name and time limit, and the warnings."""
+    done = run("submit", "--parsable", *words)
+    assert done.status == 0, done.err
+    return run("squeue", "-h", "-o%j %l", "-j", done.out.strip()).out.strip(), done.err
+
+
+@pytest.mark.parametrize(("word", "mode"), [("job.sh", 0o644), ("job.sh", 0o755), ("./job.sh", 0o644)])
+def test_submit_reads_the_sbatch_lines_of_a_script(run, word, mode):
+    Path("job.sh").write_text(SCRIPT)
+    Path("job.sh").chmod(mode)
+    assert submitted(run, word, "argument") == ("from-script 5:00", "")
+    assert submitted(run, "--time", "2h", word) == ("from-script 2:00:00", "")
+
+
+def test_an_executable_path_is_still_a_command_and_the_warning_names_the_script_form(run):
+    Path("job.sh").write_text(SCRIPT)
+    Path("job.sh").chmod(0o755)
+    job, warning = submitted(run, "./job.sh")
+    assert job == "job.sh 1:00:00"
+    assert "`flurm submit job.sh`" in warning
+
+
+def test_a_program_in_path_wins_over_a_script_of_the_same_name(run):
+    Path("sleep").write_text(SCRIPT)
+    assert submitted(run, "sleep", "1")[0] == "sleep 1:00:00"
+
+
+@pytest.mark.parametrize(
+    ("text", "error"), [("#SBATCH -c1\ntrue\n", "#!"), ("#!/bin/sh\n#SBATCH hetjob\ntrue\n", "`flurm sbatch job.sh`")]
+)
+def test_a_script_that_submit_cannot_take_is_refused(run, text, error):
+    Path("job.sh").write_text(text)
+    done = run("submit", "job.sh")
+    assert (done.status, error in done.err) == (1, True)
+
+
+def test_durations_with_units_become_minutes_and_slurms_forms_stay():
+    typed = ("2h", "1h30m", "45min", "1d", "61s", "90", "2:00:00", "1-12", "h", "")
+    assert list(map(slurm_duration, typed)) == ["120", "90", "45", "1440", "2", "90", "2:00:00", "1-12", "h", ""]
+
+
+def test_sbatch_refuses_units_as_slurm_does(run):
+    assert "Invalid --time specification" in run("sbatch", "--time=2h", "--wrap=true").err
+
+
+def test_the_default_time_limit_is_mentioned_at_a_terminal(run, monkeypatch):
+    assert run("submit", "true").err == ""
+    monkeypatch.setattr(type(sys.stderr), "isatty", lambda _: True, raising=False)
+    assert "default time limit of 60 min" in run("submit", "true").err
+    assert run("submit", "--time=5", "true").err == ""
+
+
+@pytest.mark.parametrize("option", ["--gpus=1", "--cpus=3", "--cpus=64", "--mem=2G", "--nodes=3"])
+def test_a_request_that_is_too_large_is_answered_with_the_size_of_the_cluster(run, option):
+    assert "2 nodes, each with at most 2 CPUs, 1000 MiB of memory and no GPUs" in run("submit", option, "true").err
+
+
+def test_gpus_of_all_types_are_counted(monkeypatch):
+    node = NodeInfo(cpus=4, gres="gpu:a100:2(S:0,1),shard:8,gpu:2080:1")
+    monkeypatch.setattr(job_hints, "load_nodes", lambda *_, **__: [node])
+    assert "and 3 GPUs" in job_hints._capacity(None)
+
+
+def test_scheduler_status_is_a_table_and_its_json_keeps_the_histogram(run):
+    assert "\ncycle time       last " in run("scheduler", "status").out
+    assert "buckets" in json.loads(run("scheduler", "status", "--json").out)
+
+
+@pytest.mark.parametrize("module", ["nonsense", "actors.nonsense", "flurm_consensu", ""])
+def test_log_level_refuses_an_unknown_module(run, module):
+    done = run("log-level", "--module", module, "debug")
+    assert (done.status, "unknown module" in done.err) == (1, True)
+
+
+@pytest.mark.parametrize("module", ["actors", "actors.net", "flurm_protocol", "flurm.observer.look"])
+def test_log_level_accepts_packages_aliases_and_modules_that_are_not_loaded(run, module):
+    assert run("log-level", "--module", module, "error").status == 0
+
+
+def test_reload_names_the_file_that_it_compared(run):
+    assert run("reload", "actors.tracer").out.endswith("/actors/tracer.py\n")
+
+
+@pytest.mark.parametrize("daemon", ["slurmctld", "slurmd", "slurmdbd"])
+def test_daemons_accept_the_long_help_option(flurm, daemon):
+    done = flurm(daemon, "--help")
+    assert (done.status, done.out.startswith(f"Usage: {daemon} ")) == (0, True)
+
+
+def test_help_lists_the_job_commands_first(flurm):
+    shown = flurm("--help").out
+    assert shown.index("\nJobs:\n  run ") < shown.index("\nCluster:\n") < shown.index("\nDebugging:\n")
