@@ -1,4 +1,4 @@
-"""FLURM and Debian's slurmctld side by side, as ratios. Run: python -m bench [--quick] [--json FILE]
+"""Compare the performance of FLURM and Debian's slurmctld. Run: python -m bench [--quick] [--json FILE]
 
 Or, for the costs behind a figure, FLURM alone under one kind of load and a sampling profiler:
 python -m bench --profile submit|ping|jobs|short
@@ -39,7 +39,7 @@ def main(argv: list[str] | None = None) -> int:
         return _wire(arguments)
     lacking = load.missing() + ([] if os.geteuid() == 0 else ["root"])
     if lacking:
-        print(f"bench: needs {', '.join(lacking)}; see `make slurm`", file=sys.stderr)
+        print(f"bench: needs {', '.join(lacking)}; run `make slurm` and the benchmark as root", file=sys.stderr)
         return 1
     # Below the state directories' own disk: a temporary directory may lie in memory.
     with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=arguments.directory) as directory:
@@ -102,23 +102,38 @@ def _tell(seen: report.Report | Differences, file: str | None) -> None:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__.split("\n")[0].split(". Run")[0])
-    parser.add_argument("--quick", action="store_true", help="few of everything: shows that it runs, judges nothing")
-    parser.add_argument("--json", metavar="FILE", help="write the report as JSON too; - for standard output, no table")
-    parser.add_argument("--only", choices=KINDS, default="both", help="one side alone")
-    parser.add_argument("--stock", action="store_true", help="also measure slurmctld without the tuning")
+    parser.add_argument("--quick", action="store_true", help="run a short smoke test without checking budgets")
     parser.add_argument(
-        "--directory", default="/var/tmp", help="where the clusters keep their state (default: %(default)s)"
+        "--json", metavar="FILE", help="also write the report as JSON to FILE; - prints JSON instead of the table"
     )
-    parser.add_argument("--wire", action="store_true", help="CPU time of packing and unpacking messages instead")
-    parser.add_argument("--members", action="store_true", help="one controller and three of them instead")
-    parser.add_argument("--against", metavar="DIR", type=Path, help="what has become slower than in DIR")
-    parser.add_argument("--rounds", type=int, help="of --against (default: 7, with --quick 5)")
-    parser.add_argument("--profile", choices=profile.LOADS, help="profile FLURM under one load instead")
-    parser.add_argument("--rows", type=int, default=15, help="how many costs a profile shows (default: %(default)s)")
+    parser.add_argument("--only", choices=KINDS, default="both", help="measure only FLURM or only slurmctld")
+    parser.add_argument("--stock", action="store_true", help="also measure slurmctld with default scheduler settings")
     parser.add_argument(
-        "--process", type=int, default=0, help="which to sample: 0 the controller, 1 its node, and so on"
+        "--directory",
+        default="/var/tmp",
+        help="directory for the state of the benchmark clusters (default: %(default)s)",
     )
-    parser.add_argument("--raw", metavar="FILE", help="keep the profile's stacks, as flame graph tools read them")
+    parser.add_argument("--wire", action="store_true", help="measure only the CPU time to encode and decode messages")
+    parser.add_argument(
+        "--members", action="store_true", help="compare a single FLURM controller with a cluster of three"
+    )
+    parser.add_argument(
+        "--against",
+        metavar="DIR",
+        type=Path,
+        help="check for performance regressions against the FLURM checkout in DIR",
+    )
+    parser.add_argument(
+        "--rounds", type=int, help="number of measurement rounds for --against (default: 7, or 5 with --quick)"
+    )
+    parser.add_argument("--profile", choices=profile.LOADS, help="profile FLURM under the given workload")
+    parser.add_argument(
+        "--rows", type=int, default=15, help="number of rows in each profile table (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--process", type=int, default=0, help="process to profile: 0 is the controller, 1 its node daemon, and so on"
+    )
+    parser.add_argument("--raw", metavar="FILE", help="save the sampled stacks to FILE for flame graph tools")
     return parser
 
 

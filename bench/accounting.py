@@ -108,8 +108,12 @@ def main(jobs: int = 1_000_000) -> None:
     if reason := why_not("22.05"):
         sys.exit(f"bench: {reason}")
     (expected, theirs), (seen, ours) = (measure(c, jobs) for c in (Cast("slurmdbd", "mariadb"), Cast("flurmdbd")))
-    assert seen == expected != "", "both have to give the same answer"
-    titles = f"sacct, {len(seen.splitlines()) // 2} jobs of {jobs:,} (s)", "job ends stored (/s)", "memory grown (MiB)"
+    assert seen == expected != "", "sacct returned different results from slurmdbd and flurmdbd"
+    titles = (
+        f"sacct, {len(seen.splitlines()) // 2} jobs of {jobs:,} (s)",
+        "finished jobs stored (/s)",
+        "memory growth (MiB)",
+    )
     print(f"{'':36}{'slurmdbd':>10}{'flurmdbd':>10}{'ratio':>8}")
     for title, one, other in zip(titles, theirs, ours, strict=True):
         print(f"{title:36}{one:10.4g}{other:10.4g}" + ("" if "MiB" in title else f"{other / one:8.2f}"))

@@ -76,8 +76,8 @@ def one_controller(given: Given) -> Iterator[Figure]:
         queued = measures.fill([side], sizes.jobs, 1)[side.name]
         yield Figure(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", *queued.per_second)
         listed = [measures.listing(side, sizes.jobs) for _ in range(1 + sizes.listings)]
-        yield Figure(f"all job records, {sizes.jobs:,} jobs, first time", "ms", listed[0])
-        yield Figure(f"all job records, {sizes.jobs:,} jobs, again", "ms", statistics.median(listed[1:]))
+        yield Figure(f"list all jobs, {sizes.jobs:,} jobs, first time", "ms", listed[0])
+        yield Figure(f"list all jobs, {sizes.jobs:,} jobs, repeated", "ms", statistics.median(listed[1:]))
 
 
 def memory(given: Given) -> Iterator[Figure]:
@@ -85,7 +85,7 @@ def memory(given: Given) -> Iterator[Figure]:
     with Flurm(given.directory, given.load, given.code) as side:
         measures.warm([side], WARMING)
         queued = measures.fill([side], measures.FULL.jobs, measures.FULL.repeats)[side.name]
-        yield Figure(f"memory per pending job, beyond {WARMING:,}", "KiB", queued.kib_per_job)
+        yield Figure(f"memory per pending job, after {WARMING:,} jobs", "KiB", queued.kib_per_job)
 
 
 def scheduling_pass(given: Given) -> Iterator[Figure]:
@@ -104,7 +104,7 @@ def three_controllers(given: Given) -> Iterator[Figure]:
 def many_jobs(given: Given) -> Iterator[Figure]:
     """A controller that comes back to a long queue."""
     with Members(given.directory, given.load, 1, begin_with_jobs=given.sizes.many_jobs, code=given.code) as side:
-        yield Figure(f"start to first answer, {given.sizes.many_jobs:,} jobs", "s", side.up_s)
+        yield Figure(f"startup to first reply, {given.sizes.many_jobs:,} jobs", "s", side.up_s)
 
 
 KINDS = (one_controller, memory, scheduling_pass, three_controllers, many_jobs)

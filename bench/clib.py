@@ -128,9 +128,9 @@ def pack_ms(records: list[Record], version: int, packed: bytes, rounds: int, dir
     data.write_bytes(_U32.pack(len(flats)) + b"".join(_serialised(one, shapes.index(one[0])) for one in flats))
     done = subprocess.run([program, data, result, str(rounds)], capture_output=True, text=True, check=False)
     if done.returncode:
-        raise BenchError(f"packing in C ended with {done.returncode}: {done.stderr.strip()}")
+        raise BenchError(f"the C encoder benchmark exited with status {done.returncode}: {done.stderr.strip()}")
     if result.read_bytes() != packed:
-        raise BenchError("libslurmfull packs these records into other bytes than we do: nothing to compare")
+        raise BenchError("cannot compare timings: libslurmfull and FLURM encode these records differently")
     return [float(line) for line in done.stdout.split()]
 
 
@@ -149,7 +149,7 @@ def _walk(record: Record, entries: tuple[Entry, ...], version: int) -> Iterable[
                 holds = eval(condition, dict(EXPRESSION_NAMES), _Names(record))
                 yield from _walk(record, then if holds else otherwise, version)
             case _:
-                raise BenchError(f"{type(record).__name__}: no flat form for {entry!r}")
+                raise BenchError(f"{type(record).__name__}: the C encoder benchmark does not support {entry!r}")
 
 
 def _values(value: Any, of: WireType, version: int) -> Iterable[tuple[str, Any]]:
@@ -169,7 +169,7 @@ def _values(value: Any, of: WireType, version: int) -> Iterable[tuple[str, Any]]
         case Nested(record=inner):
             yield from _walk(value, resolve(inner, version), version)
         case _:
-            raise BenchError(f"no flat form for {of!r}")
+            raise BenchError(f"the C encoder benchmark does not support {of!r}")
 
 
 class _Names(dict[str, Any]):

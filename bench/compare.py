@@ -68,7 +68,7 @@ class Comparison:
         running = {name: statistics.median(one.running_ms for one in starts) for name, starts in seen.items()}
         sbatch = {name: statistics.median(one.sbatch_ms for one in starts) for name, starts in seen.items()}
         self._row("idle cluster, sbatch to running", "ms", running, at_most(15, "ms"))
-        self._row("  of that, the sbatch program", "ms", sbatch)
+        self._row("  time spent in sbatch itself", "ms", sbatch)
 
     def _short_jobs(self) -> None:
         jobs = self.sizes.short_jobs
@@ -91,7 +91,7 @@ class Comparison:
 
     def _submissions(self) -> None:
         jobs, turns = self.sizes.jobs, self.sizes.repeats
-        self.progress(f"{self.sizes.warming} held jobs, then {jobs} more")
+        self.progress(f"submitting {self.sizes.warming} held jobs to warm up, then measuring {jobs} more")
         measures.warm(self.sides, self.sizes.warming)
         queued = measures.fill(self.sides, jobs, turns)
         alone = functools.partial(measures.submissions, count=jobs // 10, threads=1)
@@ -117,9 +117,9 @@ class Comparison:
 
         for _ in range(self.sizes.repeats):
             self._on_new_clusters(turn)
-        for when, seen, budget in (("first time", first, NO_MORE), ("again", again, HALF)):
+        for when, seen, budget in (("first time", first, NO_MORE), ("repeated", again, HALF)):
             medians = {name: statistics.median(took_ms) for name, took_ms in seen.items()}
-            self._row(f"all job records, {jobs:,} jobs, {when}", "ms", medians, budget)
+            self._row(f"list all jobs, {jobs:,} jobs, {when}", "ms", medians, budget)
 
     def _crowds(self) -> None:
         """What FLURM promises of many nodes that cannot be reached: that a job elsewhere starts as ever."""

@@ -75,5 +75,5 @@ class Crowd(Flurm):
         give_up = time.monotonic() + UP_TIMEOUT_S
         while "registered" not in self.run(f"cat {shlex.quote(log)}").stdout:
             if time.monotonic() > give_up:
-                raise BenchError(f"{self.name} is not up\n{self.log_tail()}")
+                raise BenchError(f"{self.name} did not become ready\n{self.log_tail()}")
             time.sleep(0.1)

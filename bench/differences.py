@@ -78,7 +78,7 @@ class Differences:
     def table(self) -> str:
         """The report as text for people."""
         syncs = f"{min(self.syncs_per_second):.0f} to {max(self.syncs_per_second):.0f}"
-        lines = [self.host, f"this disk alone, meanwhile: {syncs} fdatasync/s", ""]
+        lines = [self.host, f"raw disk sync rate during the run: {syncs} fdatasync/s", ""]
         lines += aligned([HEADS, *map(_cells, self.complete)], LEFT)
         return "\n".join([*lines, *(f"not measured: {failure}" for failure in self.failures)])
 

@@ -33,7 +33,7 @@ from bench.sides import NODE_CPUS, Flurm
 
 TASKS, TURNS = 2_000, 5
 PATIENCE_S = 300
-THEIRS = "HyperQueue, its worker is there"
+THEIRS = "HyperQueue, worker already running"
 _ROOT = Path(__file__).resolve().parents[1]
 _TRUE = ["/bin/true"]
 _BELL = "bell"
@@ -58,7 +58,9 @@ class Took(NamedTuple):
 def main(tasks: int = TASKS, turns: int = TURNS) -> int:
     """Print the table; 1 where it could not be measured."""
     if os.geteuid() != 0 or importlib.util.find_spec("hyperqueue") is None:
-        print(f"needs root, and HyperQueue: {sys.executable} -m pip install -e '.[bench]'", file=sys.stderr)
+        print(
+            f"this benchmark needs root and HyperQueue: {sys.executable} -m pip install -e '.[bench]'", file=sys.stderr
+        )
         return 1
     try:
         took, version = measured(tasks, turns), importlib.metadata.version("hyperqueue")
@@ -92,7 +94,7 @@ def table(rows: dict[str, list[Took]], tasks: int) -> str:
     for what, turns in rows.items():
         clock, processor = zip(*turns, strict=True)
         took, each_ms = statistics.median(clock), statistics.median(processor) / tasks * 1000
-        figures = f"{took:7.2f} s  ({min(clock):5.2f} to {max(clock):5.2f})  {each_ms:5.1f} ms of processor a task"
+        figures = f"{took:7.2f} s  ({min(clock):5.2f} to {max(clock):5.2f})  {each_ms:5.1f} ms of CPU time per task"
         verdict = "" if what == THEIRS else f"{took / theirs:6.2f}  {'ahead' if took < theirs else 'behind'}"
         lines.append(f"{what:<50}{figures}  {verdict}".rstrip())
     return "\n".join(lines)
@@ -107,13 +109,13 @@ def drive(directory: str, tasks: int, turns: int) -> None:
     ours = flurm.Cluster("flurm.toml")
     with subprocess.Popen([sys.executable, "-c", _SERVER], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as theirs:
         if b"ready\n" not in (theirs.stdout or ()):
-            sys.exit("HyperQueue has not started")
+            sys.exit("HyperQueue failed to start")
         rows: dict[str, Callable[[int], Took]] = {
             THEIRS: partial(_of_hyperqueue, Client("hyperqueue")),
-            "flurm.map, its workers are there": partial(_of_workers, ours),
-            "flurm.map, with its allocation and their start": partial(_of_map, ours),
+            "flurm.map, workers already running": partial(_of_workers, ours),
+            "flurm.map, including allocation and worker start": partial(_of_map, ours),
             "job array": partial(_of_array, ours),
-            "the array's script, started by nothing but a loop": _of_a_loop,
+            "baseline: the job script run in a plain loop": _of_a_loop,
         }
         for row in rows.values():
             row(NODE_CPUS)

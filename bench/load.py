@@ -59,7 +59,7 @@ def parse(stdout: str, stderr: str) -> Load:
     try:
         load = Load(**json.loads(stdout))
     except (ValueError, TypeError) as error:
-        raise BenchError(f"load printed {stdout!r}: {stderr.strip()}") from error
+        raise BenchError(f"unexpected output from the load generator: {stdout!r}: {stderr.strip()}") from error
     if load.errors:
         raise BenchError(f"{load.errors} of {load.count} {load.verb} requests failed: {stderr.strip()}")
     return load

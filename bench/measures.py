@@ -91,7 +91,9 @@ def start(side: Side) -> Start:
     done = side.run(_START.format(directory=shlex.quote(str(side.directory))))
     words = done.stdout.split()
     if done.exit or len(words) != 3:
-        raise BenchError(f"{side.name}: sbatch to running: {done.stdout}{done.stderr}\n{side.log_tail()}")
+        raise BenchError(
+            f"{side.name}: cannot measure job start latency: {done.stdout}{done.stderr}\n{side.log_tail()}"
+        )
     begun, returned, running = map(float, words)
     return Start((running - begun) * 1e3, (returned - begun) * 1e3)
 

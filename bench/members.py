@@ -120,7 +120,9 @@ class Members(Side):
         first, *_ = [self.start_one(name) for name in self.names]
         self._await_answer()
         self.up_s = time.monotonic() - began_s
-        self.await_that("all are up", lambda: self._all_say("FLURM serves") and self.run("sinfo -h").exit == 0)
+        self.await_that(
+            "all controllers to start", lambda: self._all_say("FLURM serves") and self.run("sinfo -h").exit == 0
+        )
         return first
 
     def start_one(self, name: str) -> subprocess.Popen[bytes]:
@@ -142,11 +144,16 @@ class Members(Side):
     def lead(self, name: str) -> None:
         """Have this one lead from now on. Raises BenchError."""
         self.controlled(f"cluster transfer-leadership {name}")
-        self.await_that(f"{name} leads", lambda: all(self.status(each)["leader"] == name for each in self.names))
+        self.await_that(
+            f"{name} to become leader", lambda: all(self.status(each)["leader"] == name for each in self.names)
+        )
 
     def leader(self) -> str:
         """Who leads, as all of them say. Raises BenchError."""
-        self.await_that("all know who leads", lambda: len({self.status(each)["leader"] for each in self.names}) == 1)
+        self.await_that(
+            "all controllers to recognize the leader",
+            lambda: len({self.status(each)["leader"] for each in self.names}) == 1,
+        )
         found: str = self.status(self.names[0])["leader"]
         return found
 
@@ -161,7 +168,7 @@ class Members(Side):
         code = f"import urllib.request as r; print(r.urlopen('http://{_address(name)}:9090/metrics').read().decode())"
         done = self.run(f"{shlex.quote(sys.executable)} -c {shlex.quote(code)}")
         if done.exit:
-            raise BenchError(f"{name} shows no metrics: {done.stderr}")
+            raise BenchError(f"cannot read the metrics of controller {name}: {done.stderr}")
         found = dict(line.split() for line in done.stdout.splitlines() if line.startswith("flurm_storage_"))
         return float(found["flurm_storage_entries_total"]), float(found["flurm_storage_syncs_total"])
 
@@ -183,8 +190,10 @@ class Members(Side):
 
     def _await_answer(self) -> None:
         """Wait until clients are answered. One that comes too early sleeps a second, so none is asked before."""
-        self.await_that("all serve", lambda: self._all_say("clients are served", "FLURM serves"))  # 0.1.0: the latter
-        self.await_that("all answer", self._all_up)
+        self.await_that(
+            "all controllers to accept clients", lambda: self._all_say("clients are served", "FLURM serves")
+        )  # 0.1.0: the latter
+        self.await_that("all controllers to answer scontrol ping", self._all_up)
 
     def _all_say(self, *one_of: str) -> bool:
         logs = [Path(f"{self.directory}/{name}.out.log") for name in self.names]
@@ -198,7 +207,9 @@ class Members(Side):
         give_up_s = time.monotonic() + UP_TIMEOUT_S
         while not holds():
             if time.monotonic() > give_up_s:
-                raise BenchError(f"{self.name}: waited {UP_TIMEOUT_S:g} s for: {what}\n{self.log_tail()}")
+                raise BenchError(
+                    f"{self.name}: timed out after {UP_TIMEOUT_S:g} s waiting for {what}\n{self.log_tail()}"
+                )
             time.sleep(0.02)
 
     def _config(self, name: str) -> str:
@@ -229,7 +240,7 @@ def with_jobs(config: Config, count: int) -> Cluster:
         script = Script(name=f"job-{number}", work_dir="/tmp", std_out=f"/tmp/out-{number}")
         cluster = apply(cluster, commands.SubmitJob(now_s=now_s, spec=spec, script=script)).cluster
     if len(cluster.jobs) != count:
-        raise BenchError(f"{len(cluster.jobs)} of {count} jobs were taken")
+        raise BenchError(f"only {len(cluster.jobs)} of {count} jobs were accepted")
     return cluster
 
 
@@ -248,8 +259,8 @@ def commits(directory: Path, load: Path, rounds: int, scale: float, progress: Ca
                     progress(f"{way}, {threads} clients: {figures[0]:.0f}/s")
                     seen.setdefault((way, threads), []).append(figures)
         if three.status("c1")["leader"] != "c1":
-            raise BenchError(f"c1 leads no longer\n{three.log_tail()}")
-    lines = [f"this disk alone, meanwhile: {min(syncs):.0f} to {max(syncs):.0f} fdatasync/s", ""]
+            raise BenchError(f"controller c1 lost leadership during the measurement\n{three.log_tail()}")
+    lines = [f"raw disk sync rate during the run: {min(syncs):.0f} to {max(syncs):.0f} fdatasync/s", ""]
     lines.append(f"{'':15} {'clients':>8} {'commits/s':>10} {'median ms':>10} {'p99 ms':>8} {'entries/sync':>13}")
     for (way, threads), rows in seen.items():
         rate, p50, p99, shared = (statistics.median(values) for values in zip(*rows, strict=True))
@@ -268,12 +279,12 @@ def _commits(side: Members, name: str, count: int, threads: int) -> tuple[float,
 def many_jobs(directory: Path, load: Path, jobs: int, progress: Callable[[str], None]) -> list[str]:
     """What a controller costs that has so many jobs."""
     with Members(_below(directory, "many"), load, 1, begin_with_jobs=jobs, beside=2) as side:
-        progress(f"up after {side.up_s:.2f} s")
+        progress(f"controller ready after {side.up_s:.2f} s")
         lines = [
             f"a controller with {jobs:,} pending jobs:",
-            f"  start to first answer  {side.up_s:8.2f} s",
+            f"  startup to first reply {side.up_s:8.2f} s",
             f"  resident memory        {side.resident_kib() / 1024:8.0f} MiB",
-            f"  backup of it           {_took_s(lambda: _back_up(side)):8.2f} s",
+            f"  first backup           {_took_s(lambda: _back_up(side)):8.2f} s",
         ]
         for number, name in enumerate(side.others, start=2):
             side.start_one(name)
@@ -289,9 +300,9 @@ def many_jobs(directory: Path, load: Path, jobs: int, progress: Callable[[str], 
         joining_ms = side.longest_silence_ms()
         took_s = _took_s(lambda: _all(works))
         silence_ms = side.longest_silence_ms()
-        lines.append(f"  listing, backup and scheduling pass at once: {took_s:.2f} s; the longest that a follower")
-        lines.append(f"  heard nothing, heartbeats being due every 100 ms: {silence_ms} ms")
-        lines.append(f"  (while they were added and got all that: {joining_ms} ms)")
+        lines.append(f"  concurrent job listing, backup and scheduling pass: {took_s:.2f} s")
+        lines.append(f"  longest gap between Raft heartbeats under that load (due every 100 ms): {silence_ms} ms")
+        lines.append(f"  longest gap between Raft heartbeats while adding members: {joining_ms} ms")
     return lines
 
 

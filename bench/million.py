@@ -1,4 +1,4 @@
-"""A million jobs on one controller: submitted, listed, run and purged. Run: python -m bench.million [JOBS ...]
+"""Submit, list, run and purge up to a million jobs on one controller. Run: python -m bench.million [JOBS ...]
 
 The controller is the real one, in a process of its own for each size: its managers, scheduler, log, snapshots and
 checkpoints, on a real disk. Left out is what costs the same for each job however many there are, and has benchmarks of
@@ -70,7 +70,7 @@ class _Asking(GenServer[ControllerEnvironment]):
 
     def handle_info(self, message: Any, state: Any) -> NoReply:
         if not isinstance(message, Response) or isinstance(message.value, Rejected | m.Unavailable):
-            raise BenchError(f"a command was not carried out: {message}")
+            raise BenchError(f"the controller rejected a benchmark command: {message}")
         self._under_way -= 1
         return self._ask(state)
 
@@ -140,7 +140,7 @@ class Run:
         self._system, empty = self._application.system, psutil.Process().memory_info().rss
         self._published = self._system.env.published
         steps = {
-            "submitted": self._submit, "listed, waiting": self._list, "run": self._run, "listed, ended": self._list,
+            "submitted": self._submit, "listed, pending": self._list, "run": self._run, "listed, ended": self._list,
             "purged": self._purge,
         }  # fmt: skip
         try:
@@ -154,7 +154,7 @@ class Run:
 
     def _submit(self) -> None:
         self._system.spawn(Clients, {"jobs": self.jobs})
-        self._await("jobs to be taken", lambda: self.jobs - len(self._published.cluster.jobs))
+        self._await("jobs to be accepted", lambda: self.jobs - len(self._published.cluster.jobs))
 
     def _list(self) -> None:
         context = Context(self._published.cluster, NEWEST, 0, 0, int(time.time()), kept=self._published.kept)
@@ -169,12 +169,12 @@ class Run:
             self._system.cast(CONSENSUS, m.propose(registration))
         self._await("jobs to end", lambda: self.jobs - len(self._published.cluster.ended))
         if any(job.state is not JobState.COMPLETED for job in self._published.cluster.jobs.values()):
-            raise BenchError("jobs have not completed")
+            raise BenchError("some jobs ended in a state other than COMPLETED")
 
     def _purge(self) -> None:
         self._config = replace(self._config, min_job_age=1)
         self._application.reconfigure()
-        self._await("jobs to be forgotten", lambda: len(self._published.cluster.jobs))
+        self._await("jobs to be purged", lambda: len(self._published.cluster.jobs))
 
     def _await(self, what: str, left: Callable[[], int]) -> None:
         """Until none is left. Raises BenchError."""
@@ -183,7 +183,7 @@ class Run:
             if now != before:
                 before, moved_s = now, time.monotonic()
             elif time.monotonic() - moved_s > STALLED_S:
-                raise BenchError(f"waited {STALLED_S:g} s for {now:,} {what}")
+                raise BenchError(f"no progress for {STALLED_S:g} s while waiting for {now:,} {what}")
             time.sleep(0.1)
 
 
@@ -201,8 +201,10 @@ def main(argv: list[str] | None = None) -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(prog="python -m bench.million", description=__doc__.partition(". Run")[0])
     parser.add_argument("jobs", type=int, nargs="*", default=SIZES, help="sizes (default: %(default)s)")
-    parser.add_argument("--history", action="store_true", help="the controller keeps its history too")
-    parser.add_argument("--directory", default="/var/tmp", help="for its state (default: %(default)s)")
+    parser.add_argument("--history", action="store_true", help="also record the jobs in the accounting history")
+    parser.add_argument(
+        "--directory", default="/var/tmp", help="directory for the controller's state (default: %(default)s)"
+    )
     arguments = parser.parse_args(argv)
     print(f"{'jobs':>10}  {'':16}{'us/job':>10}{'KiB/job':>10}", flush=True)
     for jobs in arguments.jobs:

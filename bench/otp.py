@@ -1,4 +1,4 @@
-"""The OTP runtime beside bare pykka, in one run, as ratios. Run: python -m bench.otp [--quick] [--json]
+"""Compare the performance of FLURM's actor runtime and plain pykka. Run: python -m bench.otp [--quick] [--json]
 
 tell        messages to one actor per second: sent (of the sender's CPU time), and sent and handled
 ask         questions to one actor, one after the other, per second
@@ -290,12 +290,12 @@ def beside(side: Side, sizes: Sizes) -> float:
 
 
 MEASURES: dict[str, tuple[str, Callable[[Side, Sizes], float], bool]] = {
-    "tell, sent": ("/s", sent, True),
-    "tell, handled": ("/s", told, True),
-    "ask": ("/s", asked, True),
-    "start and stop": ("/s", lives, True),
-    "ring of 100": ("hops/s", ring, True),
-    "p99 of an ask beside a busy actor": ("ms", beside, False),
+    "casts sent": ("/s", sent, True),
+    "casts sent and handled": ("/s", told, True),
+    "calls": ("/s", asked, True),
+    "actors started and stopped": ("/s", lives, True),
+    "hops in a ring of 100 actors": ("hops/s", ring, True),
+    "p99 call latency with a busy actor": ("ms", beside, False),
 }
 
 
@@ -347,8 +347,8 @@ def measure(sizes: Sizes) -> list[Figure]:
 def main(argv: list[str] | None = None) -> int:
     """Print the figures; returns the exit status."""
     parser = argparse.ArgumentParser(prog="python -m bench.otp", description=(__doc__ or "").split(". Run")[0])
-    parser.add_argument("--quick", action="store_true", help="little of everything: shows that it runs")
-    parser.add_argument("--json", action="store_true", help="for programs")
+    parser.add_argument("--quick", action="store_true", help="run a short smoke test")
+    parser.add_argument("--json", action="store_true", help="print the results as JSON")
     arguments = parser.parse_args(argv)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     sizes = QUICK if arguments.quick else FULL
@@ -357,12 +357,12 @@ def main(argv: list[str] | None = None) -> int:
     if arguments.json:
         print(json.dumps({"figures": [asdict(figure) for figure in figures], "children_ms": scaling}, indent=2))
         return 0
-    print(f"{'':36}{'pykka':>14}{'flurm':>14}{'better':>9}")
+    print(f"{'':36}{'pykka':>14}{'flurm':>14}{'speedup':>9}")
     for figure in figures:
         print(f"{figure.what:36}{figure.pykka:>14,.4g}{figure.flurm:>14,.4g}{figure.better:>9.2f}  {figure.unit}")
     for count, ms in scaling.items():
         shown = [f"{ms[f'{what}_cpu_ms']:.3f} ({ms[f'{what}_wall_ms']:.3f}) ms to {what}" for what in ("start", "stop")]
-        print(f"{count:,} temporary children: {', '.join(shown)} each")
+        print(f"{count:,} temporary children, CPU (elapsed) time per child: {', '.join(shown)}")
     return 0
 
 

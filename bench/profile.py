@@ -35,7 +35,7 @@ def profile(
     """
     spy = shutil.which("py-spy", path=str(Path(sys.executable).parent)) or shutil.which("py-spy")
     if spy is None:
-        raise BenchError(f"needs py-spy: {Path(sys.executable).parent}/pip install py-spy")
+        raise BenchError(f"profiling needs py-spy: {Path(sys.executable).parent}/pip install py-spy")
     (directory / "flurm").mkdir()
     with Flurm(directory / "flurm", build(directory)) as side:
         if kind == "jobs":
@@ -62,7 +62,7 @@ def _work(kind: str, side: Side) -> Load:
 
 
 def _result(kind: str, seen: Load) -> str:
-    rate = f"{seen.per_second:.0f}/s" if kind != "short" else f"all ended after {seen.last_end_s:.2f} s"
+    rate = f"{seen.per_second:.0f}/s" if kind != "short" else f"all jobs ended after {seen.last_end_s:.2f} s"
     return f"{kind}: {seen.count} requests, {seen.threads} threads, {rate}, p50 {seen.p50_ms:.2f} ms"
 
 
@@ -99,10 +99,10 @@ def costs(stacks: Stacks, rows: int) -> list[str]:
         for function in set(frames):
             inclusive[function] += count
     return [
-        f"{total} samples of whoever held the interpreter's lock",
+        f"{total} samples of the thread that held the GIL",
         *_section("by thread", threads, total, rows),
-        *_section("by function, own", own, total, rows),
-        *_section("by function, with what it calls", inclusive, total, 2 * rows),
+        *_section("by function, self time", own, total, rows),
+        *_section("by function, including callees", inclusive, total, 2 * rows),
     ]
 
 
@@ -121,7 +121,7 @@ def _section(title: str, counter: collections.Counter[str], total: int, rows: in
 
 @dataclass(frozen=True)
 class _Usage:
-    """What a process has used: processor seconds, its ended children's among them; context switches of each thread."""
+    """What a process has used: processor seconds, its exited child processes's among them; context switches of each thread."""
 
     user_s: float
     system_s: float
@@ -146,7 +146,7 @@ class _Usage:
         switches = sum(self.switches.values()) / requests
         return (
             f"{what} used {own_ms:.3f} ms of processor time per request ({self.user_s:.2f} s in user mode,"
-            f" {self.system_s:.2f} s in the kernel), its ended children {self.children_s / requests * 1e3:.3f} ms;"
+            f" {self.system_s:.2f} s in the kernel), its exited child processes {self.children_s / requests * 1e3:.3f} ms;"
             f" {switches:.1f} context switches per request, in {len(self.switches)} threads"
         )
 

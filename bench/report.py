@@ -69,7 +69,7 @@ class Report:
     def table(self) -> str:
         """The report as text for people."""
         syncs = " to ".join(f"{rate:.0f}" for rate in (min(self.syncs_per_second), max(self.syncs_per_second)))
-        head = [" / ".join(self.versions), self.host, f"this disk alone, meanwhile: {syncs} fdatasync/s"]
+        head = [" / ".join(self.versions), self.host, f"raw disk sync rate during the run: {syncs} fdatasync/s"]
         failures = [f"not measured: {failure}" for failure in self.failures]
         return "\n".join([*head, "", *rows_table(self.rows), *([""] if failures else []), *failures])
 

@@ -239,13 +239,13 @@ def longest_stall_ms(state: Cluster, depth: int) -> float:
 
 def main(scale: int = 1) -> None:
     """Print a line for each cluster and depth."""
-    titles = "first", "anew", "rules", "job ends", "job, 1 s", "job", "held", "stall"
-    print(f"{'ms':33}{''.join(f'{each:>10}' for each in titles)}  the first pass")
+    titles = "cold", "full", "config", "job end", "submit", "burst", "held", "stall"
+    print(f"{'ms':33}{''.join(f'{each:>10}' for each in titles)}  result of the cold pass")
     for busy in (True, False):
         state = cluster(busy, scale=scale)
-        for title, each in (("plain", state), ("everything on", with_everything(state))):
+        for title, each in (("plain", state), ("all policies", with_everything(state))):
             for depth in (1, 20):
-                print(f"{'busy' if busy else 'idle'}, {title:14} {depth:2} promised {measure(each, depth)}", flush=True)
+                print(f"{'busy' if busy else 'idle'}, {title:14} depth {depth:<5} {measure(each, depth)}", flush=True)
 
 
 if __name__ == "__main__":

@@ -108,7 +108,7 @@ class Side:
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
             if line.startswith("VmRSS:"):
                 return int(line.split()[1])
-        raise BenchError(f"{self.name}: the controller has ended\n{self.log_tail()}")
+        raise BenchError(f"{self.name}: the controller exited unexpectedly\n{self.log_tail()}")
 
     def log_tail(self) -> str:
         """The last lines of what the daemons logged, for an error's text."""
@@ -122,7 +122,7 @@ class Side:
         give_up = time.monotonic() + UP_TIMEOUT_S
         while (seen := self.run("sinfo -h -p debug -o %T")).stdout.strip() != "idle":
             if time.monotonic() > give_up:
-                raise BenchError(f"{self.name} is not up: {seen.stdout}{seen.stderr}\n{self.log_tail()}")
+                raise BenchError(f"{self.name} did not become ready: {seen.stdout}{seen.stderr}\n{self.log_tail()}")
             time.sleep(0.1)
 
     def _find_pid(self) -> int:
@@ -134,7 +134,7 @@ class Side:
             if self.program in words[:4]:
                 return pid
             line += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
-        raise BenchError(f"{self.name}: no {self.program} runs\n{self.log_tail()}")
+        raise BenchError(f"{self.name}: no {self.program} process is running\n{self.log_tail()}")
 
 
 class Slurm(Side):

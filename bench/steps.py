@@ -30,9 +30,11 @@ def measures_of(sizes: Sizes) -> list[Measure]:
     return [
         Measure("srun true, in an allocation", "ms", lambda side: 1e3 * _seconds(side, "srun -n1 true", sizes.starts)),
         Measure(
-            "srun true, from nothing", "ms", lambda side: 1e3 * _seconds(side, "srun true", sizes.starts, alone=True)
+            "srun true, with a new allocation",
+            "ms",
+            lambda side: 1e3 * _seconds(side, "srun true", sizes.starts, alone=True),
         ),
-        Measure(f"{sizes.steps} steps at once in a job of 2 CPUs", "s", lambda side: _seconds(side, many)),
+        Measure(f"{sizes.steps} concurrent steps in a job of 2 CPUs", "s", lambda side: _seconds(side, many)),
         Measure("output through srun", "MB/s", lambda side: sizes.output_mb / _seconds(side, loud)),
     ]
 

@@ -82,8 +82,8 @@ def measure(progress: Callable[[str], None], *, repeats: int = 15, jobs: int = J
 def table(rows: list[Row]) -> str:
     """The rows as text for people."""
     notes = (
-        "CPU time, the median of several runs; libslurmfull: its own functions packing the same values field by field,",
-        "without the looking up that slurmctld does (it has no function that packs a job's record)",
+        "Figures are median CPU times. The libslurmfull column encodes the same values with Slurm's field encoders.",
+        "It is a lower bound for slurmctld, which also has to look the values up.",
         f"native core {native.state()}",
     )
     return "\n".join((*notes, "", *rows_table(rows, REAL, OURS)))
@@ -113,11 +113,15 @@ def _works(version: Version) -> Iterator[tuple[str, int, Callable[[], object]]]:
         if msg_type == MessageType.REQUEST_SUBMIT_BATCH_JOB:
             answer = SubmitResponse(job_id=1)
             yield (
-                "whole submission",
+                "submit request and reply",
                 1,
                 _whole(msg_type, record, MessageType.RESPONSE_SUBMIT_BATCH_JOB, answer, version),
             )
-    yield "whole ping", 1, _whole(MessageType.REQUEST_PING, None, MessageType.RESPONSE_SLURM_RC, ReturnCode(), version)
+    yield (
+        "ping request and reply",
+        1,
+        _whole(MessageType.REQUEST_PING, None, MessageType.RESPONSE_SLURM_RC, ReturnCode(), version),
+    )
 
 
 def _whole(msg_type: int, record: Any, reply_type: int, reply: Any, version: Version) -> Callable[[], object]:
@@ -151,8 +155,14 @@ def _listings(version: Version, jobs: int, repeats: int, progress: Callable[[str
     cluster = cluster.with_(jobs=Map(islice(cluster.jobs.items(), jobs)))
     firsts = [Controller(cluster, version) for _ in range(repeats)]
     first_ms = statistics.median(cpu_ms(controller.list_jobs, 1) for controller in firsts)
-    yield Row(f"{name} {len(cluster.jobs):,} job records, kept", "ms", None, cpu_ms(firsts[0].list_jobs, repeats), KEPT)
-    yield Row(f"{name} {len(cluster.jobs):,} job records, first", "ms", None, first_ms)
+    yield Row(
+        f"{name} {len(cluster.jobs):,} job records, cached listing",
+        "ms",
+        None,
+        cpu_ms(firsts[0].list_jobs, repeats),
+        KEPT,
+    )
+    yield Row(f"{name} {len(cluster.jobs):,} job records, first listing", "ms", None, first_ms)
 
 
 def _cold_ms(packed: bytes, version: int) -> float:

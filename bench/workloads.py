@@ -88,7 +88,7 @@ def served(jobs: list[Past], office: Office) -> list[Served]:
     rows = office.does("SLURM_TIME_FORMAT=%s squeue -h -t all -S i -o '%V %e %T %r %i'").splitlines()
     if failed := [row for row in rows if "COMPLETED" not in row]:
         print(f"{controller}: {len(failed)} jobs did not complete: {failed[:5]}", file=sys.stderr, flush=True)
-    assert len(rows) == len(jobs), f"{controller} knows {len(rows)} jobs\n{office.logs()}"
+    assert len(rows) == len(jobs), f"{controller} lists an unexpected number of jobs: {len(rows)}\n{office.logs()}"
     times = ([*map(int, row.split()[:2])] for row in rows)
     return [
         Served("", job.cpus, submit_s, job.run_s, end_s) for job, (submit_s, end_s) in zip(jobs, times, strict=True)
@@ -105,7 +105,7 @@ def main(count: int = 500) -> None:
             model: [stack.enter_context(closing(cluster_of(each))) for each in ("slurmctld", "flurm")]
             for model in (feitelson, downey, lublin)
         }
-        print("all clusters serve", file=sys.stderr, flush=True)
+        print("all benchmark clusters are ready", file=sys.stderr, flush=True)
         pool = stack.enter_context(ThreadPoolExecutor(6))
         runs = {
             model.__name__: [pool.submit(served, workload(model, count), each) for each in both]

@@ -47,7 +47,7 @@ VARIABLES
 node == <<runs, executed, taken, revoked, over>>
 vars == <<jobs, leader, line, todo, sent, node, asks, told, deaths, confused>>
 
-JobIds == 1..Cardinality(Requests) * (IF Bug = "no table of request ids" THEN MaxAsks ELSE 1)
+JobIds == 1..Cardinality(Requests) * (IF Bug = "no request deduplication" THEN MaxAsks ELSE 1)
 Runs == JobIds \X (0..MaxRestarts)
 None == "none"
 Clean == 99
@@ -69,7 +69,7 @@ Init ==
 
 Launch(j, r) == [what |-> "launch", run |-> <<j, r>>]
 Kill(j, r) == [what |-> "kill", run |-> <<j, r>>]
-Same(record, run) == record.restarts = run[2] \/ Bug = "reports do not name the run"
+Same(record, run) == record.restarts = run[2] \/ Bug = "reports omit the restart count"
 Keep == <<jobs, {}>>
 With(j, record, effects) == <<[jobs EXCEPT ![j] = record], effects>>
 Wind(j, record) ==   \* an ended run holds its node until that is clean
@@ -77,7 +77,7 @@ Wind(j, record) ==   \* an ended run holds its node until that is clean
 
 JobOf(request) == {j \in 1..Len(jobs) : jobs[j].request = request}
 Submitted(request) ==
-    IF JobOf(request) # {} /\ Bug # "no table of request ids" THEN Keep
+    IF JobOf(request) # {} /\ Bug # "no request deduplication" THEN Keep
     ELSE <<Append(jobs, [request |-> request, state |-> "pending", restarts |-> 0, launch |-> None, dirty |-> Clean]), {}>>
 
 Apply(c) ==
@@ -93,7 +93,7 @@ Apply(c) ==
       [] c.what = "requeue" /\ record.state = "running" /\ record.restarts < MaxRestarts ->
             With(j, [record EXCEPT !.state = "pending", !.launch = None, !.restarts = @ + 1, !.dirty = record.restarts],
                  {Kill(j, record.restarts)})
-      [] c.what = "clean" /\ record.dirty # Clean /\ (record.dirty = c.run[2] \/ Bug = "reports do not name the run") ->
+      [] c.what = "clean" /\ record.dirty # Clean /\ (record.dirty = c.run[2] \/ Bug = "reports omit the restart count") ->
             With(j, [record EXCEPT !.dirty = Clean], {})
       [] OTHER -> Keep
 
@@ -123,13 +123,13 @@ Commit ==
                                                     ELSE jobs[c.run[1]].restarts)))
         /\ told' \in IF c.what # "submit" THEN {told}
                      ELSE {told, [told EXCEPT ![c.request] = @ \cup
-                                  {IF Bug = "no table of request ids" THEN Len(result[1])
+                                  {IF Bug = "no request deduplication" THEN Len(result[1])
                                    ELSE CHOOSE j \in 1..Len(result[1]) : result[1][j].request = c.request}]}
     /\ line' = Tail(line)
     /\ UNCHANGED <<leader, sent, node, asks, deaths>>
 
 (* Heartbeats of the node manager: what is still to be done is done again. *)
-TakeUp(c) == todo' = [todo EXCEPT ![c] = IF Bug = "the new leader forgets" THEN @ ELSE @ \cup Outstanding]
+TakeUp(c) == todo' = [todo EXCEPT ![c] = IF Bug = "new leader drops outstanding work" THEN @ ELSE @ \cup Outstanding]
 Beat ==
     /\ leader # None
     /\ Outstanding \ sent # {}
@@ -180,8 +180,8 @@ Order(j, what) ==
 
 TakeLaunch(run) ==
     /\ Launch(run[1], run[2]) \in sent
-    /\ run \notin taken \/ (Bug = "launch taken twice" /\ executed[run] < 2)
-    /\ run \notin revoked \/ Bug = "kill leaves no mark"
+    /\ run \notin taken \/ (Bug = "node accepts a duplicate launch" /\ executed[run] < 2)
+    /\ run \notin revoked \/ Bug = "node launches a job already killed"
     /\ taken' = taken \cup {run}
     /\ executed' = [executed EXCEPT ![run] = @ + 1]
     /\ runs' = runs \cup {run}

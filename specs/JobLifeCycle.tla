@@ -90,7 +90,7 @@ Ended(r, event) ==
 (* lifecycle.requeue: back in the queue, to start when its nodes are clean. *)
 Again(r, hold) ==
     [r EXCEPT !.state = After(@, "requeue"), !.launch = "none", !.restarts = @ + 1, !.held = @ \/ hold,
-              !.completing = IF r.state \in Finished \/ Bug = "requeue at once" THEN {} ELSE r.alloc,
+              !.completing = IF r.state \in Finished \/ Bug = "requeue skips COMPLETING" THEN {} ELSE r.alloc,
               !.alloc = IF r.state \in Finished THEN {} ELSE @]
 MayRestart(j) == job[j].restarts < MaxRestarts
 
@@ -210,8 +210,8 @@ Unreported(j, n) == {e \in ends : e[1] = j /\ e[3] = n}
 (* of the job (actors/node_daemon/reporter.py keeps them in order).        *)
 EpilogDone(j, n) ==
     /\ n \in job[j].completing /\ up[n]
-    /\ (Here(j, n) = {} /\ Over(j) \subseteq seen) \/ Bug = "clean while it runs"
-    /\ Unreported(j, n) = {} \/ Bug = "epilog overtakes the end"
+    /\ (Here(j, n) = {} /\ Over(j) \subseteq seen) \/ Bug = "node freed while the job runs"
+    /\ Unreported(j, n) = {} \/ Bug = "epilog reported before the job's end"
     /\ Left(j, n)
     /\ UNCHANGED <<up, flying, procs, ends, seen, misjudged, faults>>
 
@@ -242,10 +242,10 @@ ProcessesGone(n) ==
 (* what it still would report is of jobs that it no longer has.            *)
 NodeBack(n) ==
     /\ ~up[n]
-    /\ (\A p \in procs : p[3] # n) \/ Bug = "back with old processes"
+    /\ (\A p \in procs : p[3] # n) \/ Bug = "node returns with stale processes"
     /\ up' = [up EXCEPT ![n] = TRUE]
     /\ ends' = {e \in ends : e[3] # n}
-    /\ seen' = IF Bug = "back before a launch arrives" THEN seen
+    /\ seen' = IF Bug = "returned node accepts a stale launch" THEN seen
                 ELSE seen \cup {<<l[1], l[2]>> : l \in {l \in flying : l[3] = n}}
     /\ UNCHANGED <<job, used, flying, procs, misjudged, faults>>
 

@@ -37,14 +37,14 @@ Create(j, S) ==
     LET id == Cardinality({m \in Made : m[1] = j /\ m[2] = job[j].restarts})
         new == {<<j, job[j].restarts, id, n>> : n \in S} IN
     /\ job[j].state = "RUNNING" /\ S # {} /\ Cardinality(Made) < MaxSteps
-    /\ (\A n \in S : On(shares, j, n) = {}) \/ Bug = "a step has what another has"
+    /\ (\A n \in S : On(shares, j, n) = {}) \/ Bug = "two steps get the same resources"
     /\ shares' = shares \cup new /\ signed' = signed \cup new
     /\ UNCHANGED <<spent, tasks, over, begun, twice>>
 
 (* REQUEST_LAUNCH_TASKS reaches a node.                                    *)
 Launch(s) ==
     /\ s \notin spent
-    /\ spent' = IF Bug = "a credential holds again" THEN spent ELSE spent \cup {s}
+    /\ spent' = IF Bug = "a credential can be reused" THEN spent ELSE spent \cup {s}
     /\ tasks' = tasks \cup {s} /\ begun' = begun \cup {s} /\ twice' = (twice \/ s \in begun)
     /\ UNCHANGED <<shares, signed, over>>
 
@@ -68,7 +68,7 @@ Terminate(j, n) ==
 
 Clean(j, n) ==
     /\ On(tasks, j, n) = {}
-    /\ On(over, j, n) = {} \/ Bug = "epilog overtakes a step's end"
+    /\ On(over, j, n) = {} \/ Bug = "epilog reported before a step's end"
     /\ On(signed, j, n) \subseteq spent \/ Bug = "a credential outlives its job"
 
 (* What an action of the life cycle means for steps: they go with their    *)

@@ -78,7 +78,7 @@ Config(l) == IF LastChange(l) = 0 THEN [voters |-> Voters, outgoing |-> {}]
 Majority(S, voters) == 2 * Cardinality(S \cap voters) > Cardinality(voters)
 Decides(S, config) ==
     /\ Majority(S, config.voters)
-    /\ config.outgoing = {} \/ Majority(S, config.outgoing) \/ Bug = "one majority"
+    /\ config.outgoing = {} \/ Majority(S, config.outgoing) \/ Bug = "joint consensus ignores the old voters"
 Deciders(config) == config.voters \cup config.outgoing
 
 UpToDate(lastTerm, lastIndex, l) ==
@@ -127,7 +127,7 @@ Init ==
 (* next state, so that a step of a member that is not lossy includes them. *)
 
 SaysRequest(m) ==
-    IF role'[m] = "candidate" /\ (m \notin Lossy \/ dterm'[m] = term'[m] \/ Bug = "ask before durable")
+    IF role'[m] = "candidate" /\ (m \notin Lossy \/ dterm'[m] = term'[m] \/ Bug = "request votes before the term is durable")
     THEN {[term |-> term'[m], from |-> m, lastTerm |-> LastTerm(log'[m]), lastIndex |-> Len(log'[m])]} ELSE {}
 SaysGrant(m) == IF vote'[m] # Nobody THEN {[term |-> term'[m], from |-> m, to |-> vote'[m]]} ELSE {}
 Holds(m) ==   \* how much of the log of its term's leader
@@ -145,7 +145,7 @@ Written(m) ==
 Settle(m) ==   \* the end of every step that changes what a member knows
     IF m \in Lossy
     THEN /\ UNCHANGED disk
-         /\ requests' = IF Bug = "ask before durable" THEN requests \cup SaysRequest(m) ELSE requests
+         /\ requests' = IF Bug = "request votes before the term is durable" THEN requests \cup SaysRequest(m) ELSE requests
          /\ grants' = IF Bug = "vote before durable" THEN grants \cup SaysGrant(m) ELSE grants
          /\ acks' = IF Bug = "acknowledge before durable" THEN SaysAck(m) ELSE acks
     ELSE Written(m)
@@ -315,7 +315,7 @@ HandleAppendEntries(m, t) ==
     /\ LET same == Common(log[m], led[t].log) IN
         /\ \/ /\ same < Len(led[t].log)
               /\ Follow(m, t, Prefix(led[t].log, same + 1), commit[m])
-           \/ /\ Bug = "truncate what agrees" /\ same > 1 /\ same = Len(log[m])
+           \/ /\ Bug = "a follower truncates matching entries" /\ same > 1 /\ same = Len(log[m])
               /\ Follow(m, t, Prefix(led[t].log, same - 1), commit[m])
            \/ /\ same = Len(led[t].log)   \* a heartbeat
               /\ (t > term[m] \/ role[m] # "follower")
@@ -327,7 +327,7 @@ HandleAppendEntries(m, t) ==
 LearnCommit(m, t) ==
     /\ m \in Appliers
     /\ MayFollow(m, t)
-    /\ LET known == Min(led[t].commit, IF Bug = "commit what does not match" THEN Len(log[m])
+    /\ LET known == Min(led[t].commit, IF Bug = "a follower commits unmatched entries" THEN Len(log[m])
                                        ELSE Common(log[m], led[t].log)) IN
         /\ known > commit[m]
         /\ Follow(m, t, log[m], known)

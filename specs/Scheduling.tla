@@ -96,7 +96,7 @@ Fenced(j, time, free) ==   \* flurm.sched.reserved.Fence
 NoPromise == [at |-> 99, spare |-> Nothing]
 Promise(j, free, runs, limits) ==
     LET times == {t \in 0..MaxLimit : Places(j, Fenced(j, t, FreeThen(free, runs, limits, t))) # {}} IN
-    IF times = {} \/ Bug = "no promise" THEN NoPromise
+    IF times = {} \/ Bug = "no backfill reservation" THEN NoPromise
     ELSE LET at == CHOOSE t \in times : \A u \in times : t <= u
              then == FreeThen(free, runs, limits, at)
          IN [at |-> at, spare |-> Less(then, CHOOSE a \in Places(j, Fenced(j, at, then)) : TRUE)]
@@ -127,7 +127,7 @@ Plan ==
     [starts |-> IF victims = {} THEN Walk(queue, FreeNow, alloc, left, NoPromise) ELSE <<>>,
      victims |-> victims, heirs |-> IF victims = {} THEN {} ELSE {Head(queue)}]
 Dropped(some) ==
-    IF Bug = "a plan of older terms" THEN some
+    IF Bug = "stale plan ignores a new reservation" THEN some
     ELSE [i \in DOMAIN some |-> [starts |-> <<>>, victims |-> {}, heirs |-> {}]]
 
 MakePlan ==
@@ -143,9 +143,9 @@ MakePlan ==
 
 StillFree(place, taken) ==
     \/ \A n \in Nodes : place[n] > 0 => n \notin drained /\ taken[n] + place[n] <= Cpus
-    \/ Bug = "apply without a second look"
+    \/ Bug = "plan applied without revalidation"
 Startable(start, world) ==
-    /\ start.job \in {world.queue[i] : i \in 1..Len(world.queue)} \/ Bug = "start what already runs"
+    /\ start.job \in {world.queue[i] : i \in 1..Len(world.queue)} \/ Bug = "a running job is started again"
     /\ StillFree(start.place, world.used)
 
 RECURSIVE Applied(_, _)
@@ -171,7 +171,7 @@ Requeued(victims, world) ==
 ApplyPlan ==
     /\ plans # <<>>
     /\ LET plan == Head(plans)
-           victims == IF plan.heirs \subseteq Pending \/ Bug = "preempt for nobody" THEN plan.victims \cap Running ELSE {}
+           victims == IF plan.heirs \subseteq Pending \/ Bug = "preempt for a job no longer pending" THEN plan.victims \cap Running ELSE {}
            now == [queue |-> queue, alloc |-> alloc, left |-> left, used |-> used, starts |-> starts]
            world == Applied(plan.starts, Requeued(victims, now)) IN
         /\ queue' = world.queue /\ alloc' = world.alloc /\ left' = world.left
@@ -239,7 +239,7 @@ LiveSpec ==
 
 -----------------------------------------------------------------------------
 TypeOK ==
-    /\ Pending \cap Running = {} \/ Bug = "start what already runs"
+    /\ Pending \cap Running = {} \/ Bug = "a running job is started again"
     /\ DOMAIN left = Running
     /\ Len(plans) <= MaxPlans
 

@@ -36,13 +36,23 @@ class Line(msgspec.Struct, frozen=True):
 
 def main(arguments: list[str] | None = None) -> int:
     """Parse the arguments, check, print."""
-    parser = argparse.ArgumentParser(prog="python -m specs", description="Have TLC check the TLA+ specs.")
-    parser.add_argument("specs", nargs="*", metavar="SPEC", help="only these specs or models (a part of the name)")
-    parser.add_argument("--model", choices=("default", "large"), default="default", help="how large the models are")
-    parser.add_argument("--mutants", action="store_true", help="the planted violations instead: each must be refused")
-    parser.add_argument("--all", action="store_true", help="models, planted violations and the simulator's runs")
-    parser.add_argument("--workers", type=int, default=1, help="threads of TLC (default 1)")
-    parser.add_argument("--keep", type=Path, metavar="DIR", help="write each run's configuration and output here")
+    parser = argparse.ArgumentParser(
+        prog="python -m specs", description="Check the TLA+ specifications with the TLC model checker."
+    )
+    parser.add_argument(
+        "specs", nargs="*", metavar="SPEC", help="check only the specs or models whose name contains SPEC"
+    )
+    parser.add_argument("--model", choices=("default", "large"), default="default", help="size of the models to check")
+    parser.add_argument(
+        "--mutants", action="store_true", help="check only the models with deliberate bugs; TLC must detect each bug"
+    )
+    parser.add_argument(
+        "--all", action="store_true", help="check the models, the deliberate bugs and recorded simulator traces"
+    )
+    parser.add_argument("--workers", type=int, default=1, help="number of TLC worker threads (default: 1)")
+    parser.add_argument(
+        "--keep", type=Path, metavar="DIR", help="save the configuration and output of each TLC run in DIR"
+    )
     options = parser.parse_args(arguments)
     sizes = {"mutant"} if options.mutants else {options.model, *(["mutant"] if options.all else [])}
     chosen = [
@@ -52,7 +62,7 @@ def main(arguments: list[str] | None = None) -> int:
         if not options.specs or any(part.lower() in model.title.lower() for part in options.specs)
     ]
     if not chosen:
-        parser.error("no such spec or model")
+        parser.error("no spec or model matches the given name")
     try:
         tlc.find()
     except tlc.NoTlc as error:
@@ -82,8 +92,8 @@ def _check_all(models: list[Model], workers: int, keep: Path | None, with_record
     print(f"{'spec and model':<52} {'generated':>10} {'distinct':>9} {'depth':>5} {'seconds':>7}  result", flush=True)
     lines = [_shown(_checked(model, workers, keep)) for model in models]
     if with_recorded:
-        lines.append(_shown(_recorded("TraceRaft", "runs of the Raft core", recorded.raft)))
-        lines.append(_shown(_recorded("TraceJob", "runs of the whole tree", recorded.tree)))
+        lines.append(_shown(_recorded("TraceRaft", "simulations of the Raft core", recorded.raft)))
+        lines.append(_shown(_recorded("TraceJob", "simulations of a full cluster", recorded.tree)))
     for line in lines:
         if line.complaint:
             print(f"\n{line.title}\n{line.complaint}")
@@ -99,7 +109,7 @@ def _checked(model: Model, workers: int, keep: Path | None) -> Line:
         (keep / f"{stem}.cfg").write_text(model.configuration())
         (keep / f"{stem}.out").write_text(result.output)
     complaint = "" if is_as_expected(model, result) else f"{model.configuration()}\n{result.output}"
-    group = f"{model.spec}, rules broken" if model.expected else model.spec
+    group = f"{model.spec}, deliberate bugs" if model.expected else model.spec
     return Line(group, model.title, 1, result, _verdict(model, result), complaint)
 
 
@@ -146,7 +156,7 @@ def _print_summary(lines: Iterable[Line], took_s: float) -> None:
     used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
     cpu_s = sum(each.ru_utime + each.ru_stime for each in used)
     total = sum(map(len, groups.values()))
-    print(f"{total - bad} as expected, {bad} not; {took_s / 60:.1f} minutes, {cpu_s / 60:.1f} of CPU time")
+    print(f"{total - bad} checks passed, {bad} failed; {took_s / 60:.1f} min elapsed, {cpu_s / 60:.1f} min of CPU time")
 
 
 if __name__ == "__main__":

@@ -107,7 +107,7 @@ def load(path: Path) -> Recording:
     except msgspec.MsgspecError as error:
         raise BadRecording(f"{path}, line {number}: {error}") from error
     if not steps or set(steps[0].members) != set(header.members):
-        raise BadRecording(f"{path}: the first step must have every member")
+        raise BadRecording(f"{path}: the first step must include the state of every Raft member")
     return Recording(header.members, header.voters, tuple(steps), str(path))
 
 
@@ -172,7 +172,7 @@ class _Packer:
         self.configurations = configurations
         self.numbers = {name: number for number, name in enumerate(recording.members, start=1)}
         if len(self.numbers) >= _MOST_MEMBERS:
-            raise BadRecording(f"{recording.name}: more than {_MOST_MEMBERS - 1} members")
+            raise BadRecording(f"{recording.name}: a trace may have at most {_MOST_MEMBERS - 1} Raft members")
         self.logs: dict[str, list[int]] = {name: [] for name in recording.members}
 
     def text(self) -> str:
@@ -211,7 +211,9 @@ class _Packer:
 
 def report(program: str, load: Callable[[Path], Any], check: Callable[[list[Any]], tuple[Refused | None, Any]]) -> int:
     """Check the files that the command line names; the exit status."""
-    parser = argparse.ArgumentParser(prog=program, description="Check recorded runs against the specs.")
+    parser = argparse.ArgumentParser(
+        prog=program, description="Check recorded simulator traces against the TLA+ specifications."
+    )
     parser.add_argument("files", nargs="+", type=Path, metavar="FILE")
     options = parser.parse_args()
     began_s = time.monotonic()

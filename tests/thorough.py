@@ -21,7 +21,7 @@ import pytest
 VARIABLE = "FLURM_THOROUGH"
 THOROUGH = bool(os.environ.get(VARIABLE))
 """Whether tests take all the time that they need."""
-thorough_only = pytest.mark.skipif(not THOROUGH, reason="takes long: `make thorough` runs it")
+thorough_only = pytest.mark.skipif(not THOROUGH, reason="slow test; run it with `make thorough`")
 
 TESTS = Path(__file__).parent
 TIMEOUT_S = 600
@@ -39,98 +39,98 @@ class Part:
 
 PARTS = {
     "config": Part(
-        "flurm.toml, slurm.conf and its companions; FLURM in the place of slurmctld and slurmd",
+        "configuration files; FLURM as a drop-in replacement for slurmctld and slurmd",
         4,
         "config drop_in slurm/test_configless.py slurm/test_drop_in.py slurm/test_bare_machine.py",
     ),
     "clients": Part(
-        "what Slurm's commands and FLURM's own print, and who may do what",
+        "output of Slurm's and FLURM's client commands; authorization",
         22,
         "client bridge slurm",
     ),
     "jobs": Part(
-        "the rules of jobs, nodes and partitions, scheduling, programs around jobs",
+        "job, node and partition rules; the scheduler; prolog, epilog and job submit plugins",
         1,
         "core sched job_submit programs slurm/test_hooks.py slurm/test_programs.py faults/test_programs.py"
         " slurm/test_moving_address.py",
     ),
     "nodes": Part(
-        "flurmd and slurmd: what they run, report and survive; nodes that come and go",
+        "job execution and fault recovery on flurmd and slurmd; dynamic nodes",
         3,
         "node node_daemon slurm/test_real_slurmd.py slurm/test_real_slurmd_faults.py slurm/test_node_programs.py"
         " slurm/test_sackd.py slurm/test_dynamic_nodes.py faults/test_dynamic_nodes.py",
     ),
-    "power": Part(
-        "nodes that are powered up and down: 100 of them beside slurmctld, in simulation, as containers", 2, "power"
+    "power": Part("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),
+    "buffers": Part("burst buffer scripts, compared with slurmctld and during failover", 2, "buffers"),
+    "logins": Part("pam_slurm_adopt with a real sshd, and scontrol listpids, compared with Slurm", 3, "logins"),
+    "plugins": Part(
+        "SPANK plugins compared with Slurm, including third-party, crashing and hanging plugins", 3, "plugins"
     ),
-    "buffers": Part("burst buffers: a site's script beside slurmctld, and while leaders die", 2, "buffers"),
-    "logins": Part("pam_slurm_adopt behind a real sshd, and scontrol listpids, beside Slurm", 3, "logins"),
-    "plugins": Part("SPANK plugins beside Slurm, public ones, and those that crash or hang", 3, "plugins"),
     "steps": Part(
-        "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
+        "srun, salloc and related commands on flurmd and slurmd; MPI; third-party workflow tools",
         6,
         "steps node_daemon/test_srun.py core/test_steps.py core/test_step_queue.py"
         " faults/test_steps.py sim/test_steps.py",
     ),
     "accounting": Part(
-        "sacct, sacctmgr, sreport and sshare beside slurmdbd, on three databases; flurmdbd; taking a database over",
+        "accounting commands compared with slurmdbd on three databases; flurmdbd; database import",
         5,
         "accounting",
     ),
-    "clusters": Part("several clusters with one database: -M, federations in accounting, beside Slurm", 2, "clusters"),
-    "federation": Part("sibling jobs and their lock: between FLURM's clusters, and with slurmctld", 3, "federation"),
+    "clusters": Part(
+        "multi-cluster operation (-M) with a shared accounting database, compared with Slurm", 2, "clusters"
+    ),
+    "federation": Part("federated jobs and their locks, between FLURM clusters and with slurmctld", 3, "federation"),
     "scheduling": Part(
-        "priorities, limits, preemption, reservations and crontabs beside slurmctld; random workloads",
+        "priorities, limits, preemption, reservations and crontabs compared with slurmctld; random workloads",
         7,
         "scheduling",
     ),
     "resources": Part(
-        "GPUs, cores and heterogeneous jobs beside Slurm; control groups and binding in a virtual machine",
+        "GPUs, cores and heterogeneous jobs compared with Slurm; cgroups and binding in a virtual machine",
         7,
         "resources",
     ),
-    "api": Part(
-        "`import flurm` on FLURM and on Slurm; FLURM as a wheel, an sdist and a git address install it", 3, "api"
-    ),
+    "api": Part("the Python API against FLURM and Slurm; installation from a wheel, an sdist and a git URL", 3, "api"),
     "controller": Part(
-        "a controller from its start to its end: commands, console, pages, readers, the benchmark",
+        "controller startup, shutdown, admin commands and console; benchmark smoke tests",
         4,
         "application console bench test_thorough.py test_contributing.py",
     ),
     "first": Part(
-        "the first minute: installing on bare roots, doctor, a Mac's ways, messages, manual and completion",
+        "installation on minimal systems, flurm doctor, macOS fallbacks, messages, the manual and completion",
         5,
         "first_minute",
     ),
-    "rest": Part("REST and --json beside slurmrestd; generated clients; tokens", 2, "rest"),
-    "web": Part("the pages, in Chromium too; logins; 100,000 jobs", 1, "web"),
+    "rest": Part("the REST API and --json compared with slurmrestd; generated clients; tokens", 2, "rest"),
+    "web": Part("the web UI, including Chromium tests, login and a queue of 100,000 jobs", 1, "web"),
     "wire": Part(
-        "messages, credentials, certificates, what peers and strangers send",
+        "the wire protocol, credentials, certificates, controller traffic and malformed input",
         8,
         "protocol wire fuzz peers tls slurm/test_accounting_wire.py",
     ),
     "faults": Part(
-        "daemons killed, disks full, lines cut, members that come and go; storage and backups",
+        "killed daemons, full disks, network partitions, membership changes; storage and backups",
         6,
         "faults storage",
     ),
     "upgrade": Part(
-        "old state, old programs and imports from Slurm; releases that change or mix while all goes on",
+        "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",
         3,
         "upgrade importing slurm/test_import.py slurm/test_import_several.py slurm/test_import_living.py"
         " faults/test_upgrade.py"
         " faults/test_rolling.py application/test_rolling.py application/test_upgrade_place.py",
     ),
     "simulation": Part(
-        "Raft, and the whole tree, on simulated machines; processes that raise; planted bugs that must be found",
+        "simulation of Raft and full clusters, with injected exceptions and deliberate bugs",
         14,
         "raft sim simulation",
     ),
-    "specs": Part("the design in TLA+, and recorded runs held against it (needs Java)", 6, "specs"),
+    "specs": Part("TLA+ model checking and trace validation (needs Java)", 6, "specs"),
     "deploy": Part(
-        "units, containers, rules, dashboards, logs and traces; images take 5 min more at first", 3, "deploy"
+        "systemd units, containers, alerts, dashboards, logs and traces (the first image build adds 5 min)", 3, "deploy"
     ),
-    "otp": Part("the process runtime beside OTP's cases and a model of supervision", 6, "otp"),
+    "otp": Part("the actor runtime, checked against OTP's test cases and a supervision model", 6, "otp"),
 }
 _OWNERS = {TESTS / place: name for name, part in PARTS.items() for place in part.places.split()}
 
@@ -159,7 +159,7 @@ def main(name: str = "", *words: str) -> None:
         print(listed())
         return
     if name and name not in PARTS:
-        print(f"no part is called {name!r}; there are\n{listed()}", file=sys.stderr)
+        print(f"unknown test part {name!r}; the available parts are:\n{listed()}", file=sys.stderr)
         sys.exit(2)
     whole_differences = ["-o", "verbosity_assertions=2"]  # a story may fail once in many runs
     pytest_words = [sys.executable, "-m", "pytest", "-o", f"timeout={TIMEOUT_S}", "-m", "not goldens"]

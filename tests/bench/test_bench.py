@@ -90,7 +90,7 @@ def test_a_load_that_printed_no_figures_says_what_it_printed():
 def test_a_profile_adds_up_what_functions_cost_alone_and_with_what_they_call():
     stacks = profile.read_stacks("thread a;outer (f.py:1);inner (f.py:7) 30\nthread a;outer (f.py:2) 10\n")
     shown = "\n".join(profile.costs(stacks, rows=5))
-    own, called = shown.split("by function, own:")[1].split("by function, with what it calls:")
+    own, called = shown.split("by function, self time:")[1].split("by function, including callees:")
     assert "75.0 %  inner (f.py)" in own and "25.0 %  outer (f.py)" in own
     assert "100.0 %  outer (f.py)" in called
 
@@ -192,14 +192,14 @@ def test_a_short_run_measures_one_controller_and_three_and_one_with_many_jobs(ca
     assert measured.keys() == {(way, clients) for way in ways for clients in ("1", "8", "64")}
     for rate, median_ms, p99_ms, shared in measured.values():
         assert float(rate.replace(",", "")) > 0 and float(median_ms) <= float(p99_ms) and float(shared) >= 1
-    assert any("heard nothing, heartbeats" in line for line in lines)
+    assert any("longest gap between Raft heartbeats under that load" in line for line in lines)
 
 
 def test_the_table_beside_hyperqueue_says_who_is_ahead():
     seconds = {hyperqueue.THEIRS: [1.0, 2.0, 9.0], "map": [1.0], "array": [8.0]}
     rows = {what: [hyperqueue.Took(each, 2 * each) for each in turns] for what, turns in seconds.items()}
     lines = hyperqueue.table(rows, 1000).splitlines()
-    assert " 16.0 ms of processor" in lines[2]
+    assert " 16.0 ms of CPU time" in lines[2]
     assert [line.split()[-2:] for line in lines[1:]] == [["0.50", "ahead"], ["4.00", "behind"]]
 
 

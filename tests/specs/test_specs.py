@@ -11,7 +11,7 @@ from specs.__main__ import check, main
 from specs.models import MODELS, MUTANTS, Model
 from tests.thorough import THOROUGH
 
-SMOKE = ("JobLifeCycle", "requeue at once")
+SMOKE = ("JobLifeCycle", "requeue skips COMPLETING")
 
 
 def _chosen(mutant: Model) -> bool:
