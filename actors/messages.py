@@ -1,4 +1,4 @@
-"""What the processes of the controller's tree say to each other. Who may send what to whom: docs/architecture.md."""
+"""Messages between the controller's actors. tests/faults/matrix.py lists which actors may send to each other."""
 
 from __future__ import annotations
 

@@ -76,8 +76,8 @@ def one_controller(given: Given) -> Iterator[Figure]:
         queued = measures.fill([side], sizes.jobs, 1)[side.name]
         yield Figure(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", *queued.per_second)
         listed = [measures.listing(side, sizes.jobs) for _ in range(1 + sizes.listings)]
-        yield Figure(f"list all jobs, {sizes.jobs:,} jobs, first time", "ms", listed[0])
-        yield Figure(f"list all jobs, {sizes.jobs:,} jobs, repeated", "ms", statistics.median(listed[1:]))
+        yield Figure(f"list {sizes.jobs:,} jobs, first time", "ms", listed[0])
+        yield Figure(f"list {sizes.jobs:,} jobs, repeated", "ms", statistics.median(listed[1:]))
 
 
 def memory(given: Given) -> Iterator[Figure]:

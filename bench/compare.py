@@ -119,7 +119,7 @@ class Comparison:
             self._on_new_clusters(turn)
         for when, seen, budget in (("first time", first, NO_MORE), ("repeated", again, HALF)):
             medians = {name: statistics.median(took_ms) for name, took_ms in seen.items()}
-            self._row(f"list all jobs, {jobs:,} jobs, {when}", "ms", medians, budget)
+            self._row(f"list {jobs:,} jobs, {when}", "ms", medians, budget)
 
     def _crowds(self) -> None:
         """What FLURM promises of many nodes that cannot be reached: that a job elsewhere starts as ever."""

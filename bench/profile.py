@@ -121,7 +121,7 @@ def _section(title: str, counter: collections.Counter[str], total: int, rows: in
 
 @dataclass(frozen=True)
 class _Usage:
-    """What a process has used: processor seconds, its exited child processes's among them; context switches of each thread."""
+    """What a process has used: processor seconds, its exited children's among them; context switches of each thread."""
 
     user_s: float
     system_s: float
@@ -146,7 +146,7 @@ class _Usage:
         switches = sum(self.switches.values()) / requests
         return (
             f"{what} used {own_ms:.3f} ms of processor time per request ({self.user_s:.2f} s in user mode,"
-            f" {self.system_s:.2f} s in the kernel), its exited child processes {self.children_s / requests * 1e3:.3f} ms;"
+            f" {self.system_s:.2f} s in the kernel), its exited children {self.children_s / requests * 1e3:.3f} ms;"
             f" {switches:.1f} context switches per request, in {len(self.switches)} threads"
         )
 

@@ -4,15 +4,15 @@ python -m bench.sched_pass [TIMES AS MANY]
 Two clusters: a busy one (every node has running jobs, little fits) and an idle one (hundreds start). Each figure is the
 median processor time of what the scheduler engine has done for one cycle: ordering the queue, and planning.
 
-first     nothing is known, as after a start, and no job's record says yet why it waits
-anew      the same again, as `flurm scheduler debug-job` does it: known is what each request and account amounts to
+cold      nothing is known, as after a start, and no job's record says yet why it waits
+full      the same again, as `flurm scheduler debug-job` does it: known is what each request and account amounts to
 
 Then plans are carried out until nothing more starts, which fills the idle cluster, and passes keep all they can:
 
-rules     a partition has been changed: only the order stays, and what follows from the records of jobs
-job ends  a running job has ended, a second after the last pass
-job, 1 s  a job was submitted, a second after the last pass
-job       a job was submitted in the second of the last pass
+config    a partition has been changed: only the order stays, and what follows from the records of jobs
+job end   a running job has ended, a second after the last pass
+submit    a job was submitted, a second after the last pass
+burst     a job was submitted in the second of the last pass
 held      so was one that is held
 
 stall     by the clock on the wall: the longest that a pass anew has made another thread wait

@@ -1,7 +1,7 @@
 """The two shapes of FLURM's code, and the way from either to the other.
 
 In the tree `protocol`, `actors` and `supervisors` lie beside `flurm`. Installed they are nested in it, and take
-nobody's name (docs/decisions/016-installed-packages-are-nested.md). A source differs between the two in its import
+nobody's name (docs/decisions/016-package-nesting.md). A source differs between the two in its import
 statements and in texts of the form "module:Name"; a name that is made while the program runs goes through `own`.
 
 Standard library only: the wheel is built by this.

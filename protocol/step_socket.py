@@ -1,4 +1,6 @@
-"""The socket that each step has in its node's spool, for scontrol, pam_slurm_adopt and slurmd (docs/protocol.md).
+"""The socket that each step has in its node's spool, for scontrol, pam_slurm_adopt and slurmd.
+
+The requests are listed in docs/internals/wire-protocol.md.
 
 There are no frames and no credentials: numbers of four bytes, in the machine's own order. Who connects says his version
 and hears one; then he asks, each time by a number. Standard library only.

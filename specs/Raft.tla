@@ -20,7 +20,7 @@
 (* as a late message and a crash the same as silence, so their steps       *)
 (* include Sync and they need not crash.                                   *)
 (*                                                                         *)
-(* Bug is "" or the name of a rule to break; docs/specs.md lists them.     *)
+(* Bug is "" or the name of a rule to break; specs/models.py lists them.   *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets, TLC
 

@@ -1,6 +1,6 @@
 """The design's specifications in TLA+, and what has TLC check them.
 
-``Raft``, ``JobLifeCycle``, ``Scheduling`` and ``Failover`` are the specs; ``docs/specs.md`` says what each is about.
+``Raft``, ``JobLifeCycle``, ``Scheduling`` and ``Failover`` are the specs; see ``docs/internals/tla-specs.md``.
 
 ``models``   which constants, invariants and properties each spec is checked with; violations planted on purpose
 ``tlc``      runs TLC and reads what it prints

@@ -1,6 +1,7 @@
-"""docs/contributing.md shows today's code, names tests that there are, and rules that hold."""
+"""docs/internals/contributing.md shows today's code, names tests that there are, and rules that hold."""
 
 import graphlib
+import importlib
 import pkgutil
 import re
 import tomllib
@@ -10,8 +11,10 @@ from pathlib import Path
 import grimp
 import pytest
 
+from tests.faults import tree
+
 ROOT = Path(__file__).parents[1]
-PAGE = (ROOT / "docs/contributing.md").read_text()
+PAGE = (ROOT / "docs/internals/contributing.md").read_text()
 
 
 def excerpts() -> Iterator[tuple[str, str]]:
@@ -27,7 +30,7 @@ def excerpts() -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize(("file", "line"), list(excerpts()))
 def test_an_excerpt_is_a_line_of_the_file(file, line):
-    assert line in {each.strip(" │") for each in (ROOT / file).read_text().splitlines()}
+    assert line in {each.strip() for each in (ROOT / file).read_text().splitlines()}
 
 
 def test_the_tests_named_are_there():
@@ -40,6 +43,25 @@ def test_the_tests_named_are_there():
 def test_the_files_named_are_there():
     named = set(re.findall(r"`((?:flurm|protocol|actors|supervisors|tests)/[\w/.]+)`", PAGE))
     assert {name for name in named if not (ROOT / name).exists()} == set()
+
+
+def test_source_paths_in_the_internals_pages_exist() -> None:
+    pages = [*ROOT.glob("docs/internals/*.md"), *ROOT.glob("docs/decisions/*.md")]
+    text = "".join(page.read_text() for page in pages)
+    named = set(re.findall(r"`((?:flurm|protocol|actors|supervisors|specs|tests)/[\w/.]+)`", text))
+    assert named and {name for name in named if not (ROOT / name).exists()} == set()
+
+
+def test_the_index_lists_every_decision() -> None:
+    listed = re.findall(r"\]\((\d{3}-.*)\)", (ROOT / "docs/decisions/README.md").read_text())
+    assert listed == sorted(page.name for page in ROOT.glob("docs/decisions/[0-9]*.md"))
+
+
+def test_the_diagram_shows_the_declared_children_of_each_supervisor() -> None:
+    """Unlike the comparison with a running controller, this covers children that exist only during a connection."""
+    drawn = tree.DRAWN_CHILDREN | {"flurm_sched_plugin_sup": ["flurm_sched_plugin"]}  # drawn as its three instances
+    specs = {name: importlib.import_module(f"supervisors.{name}").SPEC for name in drawn}
+    assert drawn == {name: [child.id for child in spec.children] for name, spec in specs.items()}
 
 
 def test_every_part_of_the_package_stands_in_a_layer():

@@ -29,6 +29,6 @@ Answer = tuple[MessageType, Record | bytes | None]
 
 
 def for_jobs(command: AnyCommand) -> Call:
-    """A call to the job manager, which also passes on what concerns nodes: the documented matrix has the protocol talk
+    """A call to the job manager, which also passes on what concerns nodes: connection handlers talk
     to no other manager of jobs and nodes."""
     return Call(JOB_MANAGER, command)

@@ -8,7 +8,7 @@ waiting for it.) Indexes are left out, and made anew when it is read.
     part, ...        length (4 bytes, big endian), msgpack of [table, rows]; rows are pairs of key and record. The first
                      part has no table's name, and holds the plain fields by theirs
 
-How releases read what others have written: docs/decisions/012-what-is-written-can-be-read.md.
+How releases read what others have written: docs/decisions/012-stored-data-compatibility.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Supervised processes with the semantics of Erlang/OTP, on pykka actors. See docs/otp.md."""
+"""Supervised processes with the semantics of Erlang/OTP. See docs/internals/actor-runtime.md."""
 
 from flurm.otp.environment import Environment
 from flurm.otp.errors import (

@@ -5,7 +5,7 @@ is no core and wherever the core declines, which it does with all that is wrong 
 
 The last line names the C sources that this Python is written for, by their digest; `make native` keeps it true. A build
 of other sources is not used. A release with other C thereby has another last line, and a controller that takes it while
-it runs goes on in Python until its next start. See docs/decisions/017-the-native-core-declines.md.
+it runs goes on in Python until its next start. See docs/decisions/017-optional-c-extension.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Who may talk to whom: the documented component interaction matrix, and the rest of the documented tree beside it.
+"""Which actors may send messages to each other. See docs/decisions/005-actor-communication.md.
 
-The architecture document ("Component Interaction Matrix") names five components. Here they stand for these processes:
+The matrix has five components. Two of them stand for several processes:
 Protocol for the acceptor pool with its connection handlers, decoder and encoder; State for the state manager and the
 consensus under it, by which state is written. "sync" is a request that is answered; nobody waits for the answer in a
 mailbox, so on the wire between actors it is a call, or a cast that carries whom to answer. "async" is never a call.
@@ -40,20 +40,20 @@ MATRIX = {
     (STATE, NODES): SYNC,
     (STATE, SCHEDULER): SYNC,
 }
-"""The matrix itself, sender first; what it marks "-" is not here."""
+"""The matrix itself, sender first. Pairs that may not communicate are absent."""
 
 BESIDE = {
-    # "Partition manager", "Queue manager" (component descriptions): the engine asks for the order of the queue;
+    # The engine asks for the order of the queue;
     # requests about partitions go to their manager, which writes state as the other managers do.
     (PROTOCOL, "flurm_partition_manager"): SYNC,
     ("flurm_partition_manager", STATE): SYNC,
     (SCHEDULER, "flurm_queue_manager"): SYNC,
-    # "Scheduler plugins" (scheduling document): the engine asks one for a plan, and starts those that are not there.
+    # The engine asks a scheduler plugin for a plan, and starts those that are not there.
     (SCHEDULER, "flurm_sched_fifo"): SYNC,
     (SCHEDULER, "flurm_sched_backfill"): SYNC,
     (SCHEDULER, "flurm_sched_fairshare"): SYNC,
     (SCHEDULER, "flurm_sched_plugin_sup"): SYNC,
-    # "Metrics" (the tree): whoever did something that took time tells the tracer.
+    # Actors send their spans to the tracer.
     (PROTOCOL, "flurm_tracer"): ASYNC,
     (SCHEDULER, "flurm_tracer"): ASYNC,
     (NODES, "flurm_tracer"): ASYNC,

@@ -1,6 +1,6 @@
 """The documented supervision tree, and what a supervisor has to restart when one of its processes dies.
 
-It is read from docs/architecture.md, and tests compare a running controller with it: so the page says what is there.
+It is read from the Mermaid diagram in docs/internals/architecture.md. Tests compare a running controller with it.
 """
 
 from __future__ import annotations
@@ -14,33 +14,18 @@ UNNAMED = "flurm_connection_handler"
 SESSIONS = ("flurm_accounting_session", "flurm_sibling_line", "flurm_sibling_visit")
 """There are as many as are needed, and they have no names."""
 
-_PAGE = Path(__file__).parents[2] / "docs/architecture.md"
-_STRATEGY = re.compile(r"\b(?:simple_)?one_for_(?:one|all)\b|\brest_for_one\b")
+_PAGE = Path(__file__).parents[2] / "docs/internals/architecture.md"
+(_DIAGRAM,) = re.findall(r"^```mermaid\nflowchart LR\n(.*?)^```", _PAGE.read_text(), re.MULTILINE | re.DOTALL)
 
-
-def _documented() -> Iterator[tuple[int, str, str, list[str]]]:
-    """The depth, name and strategy of each supervisor on the page, and the children on its line; then workers."""
-    (block,) = re.findall(rf"^{ROOT} .*?(?=^```)", _PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    for line in block.splitlines():
-        names, strategy = re.findall(r"flurm_\w+", line), _STRATEGY.search(line)
-        depth = (line.index(names[0]) + 1) // 4
-        if strategy is None:
-            yield from ((depth, name, "", []) for name in names)
-        else:
-            yield depth, names[0], strategy[0], names[1:]
-
-
-STRATEGY: dict[str, str] = {}
-CHILDREN: dict[str, tuple[str, ...]] = {}
-_above: list[str] = []
-for _depth, _name, _strategy, _children in _documented():
-    del _above[_depth:]
-    if _above:
-        CHILDREN[_above[-1]] += (_name,)
-    if _strategy:
-        _above.append(_name)
-        STRATEGY[_name] = _strategy
-        CHILDREN[_name] = tuple(each for each in _children if each not in (UNNAMED, *SESSIONS))
+STRATEGY: dict[str, str] = dict(re.findall(r'(\w+)\(\["\1<br>(\w+)"\]\)', _DIAGRAM))
+DRAWN_CHILDREN: dict[str, list[str]] = {name: [] for name in STRATEGY}
+"""The children of each supervisor in the diagram, including the templates of unnamed processes."""
+for _parent, _children in re.findall(r"(\w+) --> (.+)", _DIAGRAM):
+    DRAWN_CHILDREN[_parent] += _children.split(" & ")
+CHILDREN = {
+    parent: tuple(child for child in children if child not in (UNNAMED, *SESSIONS))
+    for parent, children in DRAWN_CHILDREN.items()
+}
 PARENT = {child: parent for parent, children in CHILDREN.items() for child in children}
 SUPERVISORS = tuple(STRATEGY)
 WORKERS = tuple(name for name in PARENT if name not in STRATEGY)

@@ -18,12 +18,12 @@ def test_the_benchmark_of_the_runtime_gives_all_its_figures():
     )
     report = json.loads(done.stdout)
     assert [figure["what"] for figure in report["figures"]] == [
-        "tell, sent",
-        "tell, handled",
-        "ask",
-        "start and stop",
-        "ring of 100",
-        "p99 of an ask beside a busy actor",
+        "casts sent",
+        "casts sent and handled",
+        "calls",
+        "actors started and stopped",
+        "hops in a ring of 100 actors",
+        "p99 call latency with a busy actor",
     ]
     assert all(figure["pykka"] > 0 and figure["flurm"] > 0 for figure in report["figures"])
     assert set(report["children_ms"]) == {"20", "100"}

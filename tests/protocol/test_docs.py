@@ -1,4 +1,4 @@
-"""The examples of docs/protocol.md are real: bytes, annotations, output of commands, code."""
+"""The examples of docs/internals/wire-protocol.md are real: bytes, annotations, output of commands, code."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from protocol.kinds import check, read
 from protocol.versions import Version
 from tests.protocol.wire_data import DATA
 
-PAGE = Path(__file__).parents[2] / "docs" / "protocol.md"
+PAGE = Path(__file__).parents[2] / "docs" / "internals" / "wire-protocol.md"
 HEX = re.compile(r"((?:[0-9a-f]{2}(?: |$))+) *(.*)")
 
 
 def blocks(kind: str) -> list[tuple[str, str]]:
-    """(what stands behind the language, text) of every fenced block in that language."""
-    return re.findall(rf"```{kind} ?(\w*)\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    """Return the name (from a leading comment, if any) and text of every fenced block in that language."""
+    return re.findall(rf"```{kind}\n(?:# (\w+)\n)?(.*?)```", PAGE.read_text(), re.DOTALL)
 
 
 def lines(name: str) -> list[tuple[bytes, str, int | None]]:
     """Of an annotated hex block: bytes, name and number of each line."""
     found = []
-    for line in dict(blocks("hex"))[name].splitlines():
+    for line in dict(blocks("text"))[name].splitlines():
         match = HEX.fullmatch(line)
         assert match, line
         words = match[2].split()
@@ -85,9 +85,9 @@ def test_the_commands_print_what_the_page_shows(tmp_path, monkeypatch):
         assert (done.exit_code, done.stdout.rstrip()) == (0, expected.rstrip()), command
 
 
-def test_the_code_of_the_first_hour_runs(capsys):
+def test_the_python_example_runs(capsys):
     (example,) = (text for _, text in blocks("python") if "print(" in text)
-    exec(compile(example, "docs/protocol.md", "exec"), {"__name__": "example"})
+    exec(compile(example, "docs/internals/wire-protocol.md", "exec"), {"__name__": "example"})
     assert capsys.readouterr().out.splitlines() == [
         "00 00 00 22 00 00",
         "<ReadyBit.NODE_STATE|JOB_STATE|PROLOG_STATE: 7>",

@@ -8,7 +8,7 @@ he has that. The origin takes the other copies back, keeps its own record, REVOK
                                  `--> HERE
     of a copy                 OFFERED --claim granted--> HERE --> OVER
 
-What always holds (docs/decisions/022-the-origin-lends-the-lock.md): a job starts only at its origin while it is
+What always holds (docs/decisions/022-federation-job-lock.md): a job starts only at its origin while it is
 OFFERED, or on the sibling to which it is LENT; and the origin takes a lock back on the word of its holder alone.
 
     post        letters: what is owed to siblings, in order and until it is confirmed

@@ -1,4 +1,4 @@
-"""What a cluster is: immutable records in immutable tables, those of `job_records`, `node_records`, `trigger_records`.
+"""What a cluster is: immutable records in immutable tables, such as those of `jobs`, `nodes` and `triggers`.
 
 A `Cluster` is one value. Every change makes a new one that shares all it did not touch, so a reader keeps a reference
 and needs no lock, and a snapshot costs nothing. Times are whole seconds since the epoch, memory is in MiB, time limits

@@ -1,1 +1,1 @@
-"""The runtimes: processes on threads in real time (pykka); a simulator in virtual time is to follow."""
+"""The runtimes: a thread per process (`threads`), a shared thread (`dispatcher`) and virtual time (`sim`)."""

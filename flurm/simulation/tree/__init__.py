@@ -9,5 +9,5 @@
 ``nodes``        node daemons                ``clients``  users, and the history of what they asked and were told
 ``invariants``   what must hold all the time ``linear``   whether a history can be explained
 
-What is real and what is not: docs/simulation.md.
+What is real and what is not: docs/internals/simulation.md.
 """

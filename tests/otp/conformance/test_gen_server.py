@@ -1,4 +1,4 @@
-"""gen_server_SUITE of OTP by its names. See docs/otp-conformance.md."""
+"""gen_server_SUITE of OTP by its names. See docs/internals/otp-conformance.md."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""gen_statem_SUITE of OTP by its names. See docs/otp-conformance.md."""
+"""gen_statem_SUITE of OTP by its names. See docs/internals/otp-conformance.md."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,4 +1,4 @@
-"""docs/otp-conformance.md and the tests say the same."""
+"""docs/internals/otp-conformance.md and the tests say the same."""
 
 import re
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
-PAGE = (HERE.parents[2] / "docs" / "otp-conformance.md").read_text()
+PAGE = (HERE.parents[2] / "docs" / "internals" / "otp-conformance.md").read_text()
 LISTS = re.findall(r"[Ii]n `(test_\w+\.py)`:\n((?:`\w+`\s?)+)", PAGE)
 
 

@@ -1,4 +1,4 @@
-"""supervisor_SUITE of OTP by its names: restarts, significant children, live change. See docs/otp-conformance.md."""
+"""OTP's supervisor_SUITE: restarts, significant children, live change. See docs/internals/otp-conformance.md."""
 
 from dataclasses import dataclass
 from typing import Any

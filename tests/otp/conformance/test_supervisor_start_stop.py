@@ -1,4 +1,4 @@
-"""supervisor_SUITE of OTP by its names: starts, stops and administrative calls. See docs/otp-conformance.md."""
+"""OTP's supervisor_SUITE: starts, stops and administrative calls. See docs/internals/otp-conformance.md."""
 
 import pytest
 

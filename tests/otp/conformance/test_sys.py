@@ -1,4 +1,4 @@
-"""sys_SUITE of OTP by its names. See docs/otp-conformance.md."""
+"""sys_SUITE of OTP by its names. See docs/internals/otp-conformance.md."""
 
 import pytest
 
