@@ -1,5 +1,7 @@
 """`scontrol top`: a user reorders his own waiting jobs, and gains nothing over those of others."""
 
+from operator import attrgetter
+
 from flurm.core.commands import TopJobs
 from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs import arrays
@@ -12,6 +14,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.tables import put
 
 NICEST = 0x7FFFFFFD
+_QUEUE = attrgetter("spec.user_id", "spec.partitions", "spec.account", "spec.qos")
 
 
 def top(cluster: Cluster, command: TopJobs) -> Outcome:
@@ -29,13 +32,43 @@ def top(cluster: Cluster, command: TopJobs) -> Outcome:
         steps += [step if cluster.machine_version >= 2 else 0] * len(found)
     if not wanted:
         return Outcome(cluster)
-    owner = wanted[0].spec.user_id
-    peers = [cluster.jobs[i] for i in cluster.pending if cluster.jobs[i].spec.user_id == owner]
-    peers = [job for job in peers if job.priority and job.partition == wanted[0].partition]
+    if cluster.machine_version >= 3:
+        cluster = _reorder_each_queue(cluster, wanted, steps, by_operator=is_operator(cluster, command.user_id))
+    else:
+        owner = wanted[0].spec.user_id
+        peers = [cluster.jobs[i] for i in cluster.pending if cluster.jobs[i].spec.user_id == owner]
+        peers = [job for job in peers if job.priority and job.partition == wanted[0].partition]
+        cluster = _reorder(cluster, wanted, steps, peers)
+    return Outcome(cluster.with_(jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
+
+
+def _reorder_each_queue(cluster: Cluster, wanted: list[Job], steps: list[int], *, by_operator: bool) -> Cluster:
+    """Reorder jobs only among those of the same user, partitions, account and QOS.
+
+    Only an operator can move a job whose priority an operator has set, or move another job past it.
+    """
+    step_of = {job.id: step for job, step in zip(reversed(wanted), reversed(steps), strict=True)}
+    queues: dict[object, list[Job]] = {_QUEUE(job): [] for job in wanted}
+    pending = map(cluster.jobs.__getitem__, sorted({*cluster.pending, *step_of}))
+    for job in pending:
+        if job.priority and _QUEUE(job) in queues and (by_operator or not job.has_fixed_priority):
+            queues[_QUEUE(job)].append(job)
+    for peers in queues.values():
+        if named := sorted((job for job in peers if job.id in step_of), key=lambda job: step_of[job.id]):
+            cluster = _reorder(cluster, named, [step_of[job.id] - step_of[named[0].id] for job in named], peers)
+    return cluster
+
+
+def _reorder(cluster: Cluster, wanted: list[Job], steps: list[int], peers: list[Job]) -> Cluster:
+    """Raise each wanted job to its step below the highest priority, and lower the other peers by the total gain."""
     chosen = {job.id for job in wanted}
     others = [job for job in peers if job.id not in chosen]
     highest = max((job.priority for job in (*peers, *(wanted if cluster.machine_version >= 2 else ()))), default=0)
     shifts = [highest - step - job.priority for step, job in zip(steps, wanted, strict=True)]
+    if not others and cluster.machine_version >= 3:
+        # No other job pays for the gain, so the named jobs share its cost.
+        cost = max(0, -(-sum(shifts) // len(shifts)))
+        shifts = [shift - cost for shift in shifts]
     for job, shift in zip(wanted, shifts, strict=True):
         cluster = put(cluster, _shifted(cluster, job, shift))
     lowered = sum(shifts) // max(1, len(others))
@@ -43,7 +76,7 @@ def top(cluster: Cluster, command: TopJobs) -> Outcome:
         lowered = max(lowered, max(job.priority for job in others) - (highest - steps[-1]) + 1)
     for job in others:
         cluster = put(cluster, _shifted(cluster, job, -lowered))
-    return Outcome(cluster.with_(jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
+    return cluster
 
 
 def _to_top(cluster: Cluster, target: Target, user_id: int) -> list[Job] | Refusal:
