@@ -86,7 +86,7 @@ def update(action: int, row: Association, record: wire.DbAssocMembers, draft: Dr
     if draft.level < AdminLevel.OPERATOR:
         _, *above = draft.registry.lineage(after)
         has_more_qos = draft.registry.qos_of(after) - draft.registry.qos_of(above[0]) - draft.registry.qos_of(row)
-        if has_more_qos or limits.exceed(limits.changed({}, record), limits.inherited(a.limits for a in above)):
+        if has_more_qos or limits.exceed(limits.changed({}, record), (each.limits for each in above)):
             raise TurnedDown(
                 Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT, "A coordinator gives no more than is allowed above"
             )

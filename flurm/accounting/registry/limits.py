@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections import ChainMap
 from collections.abc import Iterable
 from typing import Any, TypeVar
 
@@ -30,6 +31,8 @@ for _kind in (DbAssocMembers, DbQos):
     _names = (name for name in _kind.__struct_fields__ if name.startswith(("grp_", "max_", "min_")))
     _UNSET[_kind] |= {name: None if "tres" in name else INFINITE for name in _names}
 _NOT_INHERITED = ("grp_", "shares_raw")
+_UNBOUNDED = ("shares_raw", "def_qos_id")
+"""Shares only divide the parent's share, and a default QOS must be among the allowed ones."""
 _RELATIVE = re.compile(r"([0-9]{1,9})=([+-][0-9]{1,18})(?![0-9])")
 _R = TypeVar("_R", DbAssocMembers, DbQos)
 
@@ -81,16 +84,17 @@ def shown(limits: Limits, kind: type) -> dict[str, Any]:
     return _UNSET[kind] | {name: tres.text(each) if isinstance(each, dict) else each for name, each in limits.items()}
 
 
-def exceed(limits: Limits, bounds: Limits) -> bool:
-    """Whether any of them allows more than its bound."""
-    most = _flat(bounds)
-    return any(value > most.get(key, math.inf) for key, value in _flat(limits).items())
+def exceed(limits: Limits, ancestors: Iterable[Limits]) -> bool:
+    """Return whether any limit grants more than that of the nearest ancestor that sets it; the parent comes first."""
+    bounds = ChainMap(*map(_grants, ancestors))
+    return any(value > bounds.get(key, math.inf) for key, value in _grants(limits).items())
 
 
-def _flat(limits: Limits) -> dict[tuple[str, int], float]:
+def _grants(limits: Limits) -> dict[tuple[str, int], float]:
+    """Flatten limits by name and TRES id. Minimums are negated, so that a larger number always grants more."""
     return {
-        (name, key): amount
+        (name, key): -amount if name.startswith("min_") else amount
         for name, value in limits.items()
-        if name.startswith(("grp_", "max_"))
+        if name not in _UNBOUNDED
         for key, amount in (value.items() if isinstance(value, dict) else [(0, value)])
     }
