@@ -14,6 +14,7 @@ from flurm.config import ConfigFiles, changed_s, config_files, in_force
 from flurm.config.accounting import accounting_of
 from flurm.config.burst_buffer import terms_of
 from flurm.config.cpu_binds import bits_of_binding
+from flurm.config.mcs import mcs_of
 from flurm.config.power import power_saving_of
 from flurm.config.reconfigure import check_texts
 from flurm.config.records import Config, NodeConfig, PartitionConfig
@@ -134,6 +135,7 @@ def _settings(config: Config) -> Settings:
         keeps_partition_states=config.keep_part_state,
         power=power_saving_of(config),
         buffers=terms_of(config),
+        mcs=mcs_of(config),
     )
 
 

@@ -6,7 +6,6 @@ and out of `Configure` until version 3 is active.
 
 from __future__ import annotations
 
-from functools import cache
 from typing import Any
 
 import msgspec
@@ -75,6 +74,7 @@ _VERSION_2: dict[type, str] = {
         qos req_resv resume_timeout root_only select_type_parameters state suspend_time suspend_timeout topology
         tres_billing_weights""",
 }
+_NAMES = {record: names.split() for record, names in _VERSION_2.items()}
 
 
 def for_machine_version(command: Configure, version: int) -> Configure:
@@ -87,18 +87,13 @@ def as_encoded_by_version_2(value: Any) -> Any:
     return _only_known(value, msgspec.to_builtins(value))
 
 
-@cache
-def _names(record: type) -> list[str]:
-    return _VERSION_2[record].split()
-
-
 def _without_later_fields(value: Any) -> Any:
     if (record := type(value)) in _VERSION_2:
-        return record(**{name: _without_later_fields(getattr(value, name)) for name in _names(record)})
+        return record(**{name: _without_later_fields(getattr(value, name)) for name in _NAMES[record]})
     return tuple(map(_without_later_fields, value)) if record is tuple else value
 
 
 def _only_known(value: Any, encoded: Any) -> Any:
     if (record := type(value)) in _VERSION_2:
-        return {name: _only_known(getattr(value, name), encoded[name]) for name in _names(record) if name in encoded}
+        return {name: _only_known(getattr(value, name), encoded[name]) for name in _NAMES[record] if name in encoded}
     return list(map(_only_known, value, encoded)) if record is tuple else encoded

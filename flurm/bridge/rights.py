@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
+from functools import cache, partial
 from typing import NamedTuple
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.mcs import has_label
 from flurm.bridge.shown.nodes import hidden_nodes
 from flurm.bridge.shown.which_jobs import unhidden
 from flurm.core.around.triggers import may_set
@@ -43,6 +45,7 @@ __all__ = [
     "PARTITIONS_SEEN",
     "RESERVATIONS_SEEN",
     "RESERVERS",
+    "STRANGER",
     "Right",
     "Who",
     "closed_by_group",
@@ -53,9 +56,13 @@ __all__ = [
     "listed_jobs",
     "may_see_job",
     "refusal",
+    "sees_jobs_by_label",
     "shown",
     "unlisted_nodes",
 ]
+
+STRANGER = 0xFFFFFFFF
+"""The uid of a web visitor who is not logged in. No user or group has it."""
 
 
 class Who(StrEnum):
@@ -147,7 +154,18 @@ def hides(context: Context, word: PrivateData) -> bool:
 def may_see_job(context: Context, job: Job) -> bool:
     """Whether PrivateData=jobs lets whoever asks see this job."""
     is_his = job.spec.user_id == context.uid or is_coordinator(context.cluster, context.uid, job)
-    return is_his or not hides(context, PrivateData.JOBS)
+    return is_his or not hides(context, PrivateData.JOBS) or _may_see_label(context, job.spec.mcs_label)
+
+
+def sees_jobs_by_label(context: Context) -> bool:
+    """Return whether MCSParameters=privatedata lets the caller see other users' jobs despite PrivateData=jobs."""
+    mcs = context.cluster.settings.mcs
+    return mcs is not None and mcs.private_data and context.uid != STRANGER
+
+
+def _may_see_label(context: Context, label: str | None) -> bool:
+    """As in Slurm, every user sees the jobs that have no label."""
+    return sees_jobs_by_label(context) and (not label or has_label(context.cluster, context.uid, label))
 
 
 def shown(context: Context, show_flags: int) -> int:
@@ -160,7 +178,12 @@ def listed_jobs(context: Context, jobs: Iterable[Job], show_flags: int = 0) -> I
     of which all partitions are hidden, or closed to him."""
     cluster, uid = context.cluster, context.uid
     if hides(context, PrivateData.JOBS):
-        jobs = (job for job in jobs if job.spec.user_id == uid or is_coordinator(cluster, uid, job))
+        may_see_label = cache(partial(_may_see_label, context))
+        jobs = (
+            job
+            for job in jobs
+            if job.spec.user_id == uid or may_see_label(job.spec.mcs_label) or is_coordinator(cluster, uid, job)
+        )
     return unhidden(cluster, jobs, shown(context, show_flags), closed_partitions(context))
 
 

@@ -21,6 +21,7 @@ import flurm.config.slurm_table as slurm_table
 from flurm.config.directories import SYSTEM_DIRECTORIES, default_directory
 from flurm.config.errors import nearest
 from flurm.config.machine import Machine, this_machine
+from flurm.config.mcs import mcs_warnings
 from flurm.config.oddities import oddities_of
 from flurm.config.own_names import nodes_here
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
@@ -110,6 +111,7 @@ class _Loader:
         if self.role is Role.CONTROLLER:
             config = burst_buffer.with_terms(config, self.warnings)
             self.warnings += oddities_of(config)
+            self.warnings += mcs_warnings(config)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
     def _site(self) -> "from_slurm.Site | None":

@@ -18,6 +18,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What slurm.conf, or [flurm.slurm], says. Times in seconds, 0: as long as it takes; words in lower case."""
 
     private_data: frozenset[str] = frozenset()
+    mcs_plugin: str | None = None
+    mcs_parameters: str = ""
     accounting_storage_type: str | None = None
     accounting_storage_host: str = "localhost"
     accounting_storage_backup_host: str | None = None

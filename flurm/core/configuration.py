@@ -18,6 +18,7 @@ from flurm.core.nodes.numbering import is_dynamic, members, renumbered, unlisted
 from flurm.core.nodes.power import rounds as power
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.names import expand
+from flurm.core.policy import mcs
 from flurm.core.policy.priority import lined_up, measured
 from flurm.core.records.case import lowered
 from flurm.core.records.cluster import Cluster
@@ -60,7 +61,7 @@ def _configured(cluster: Cluster, command: Configure) -> Outcome:
     fresh = not cluster.nodes and not cluster.jobs
     changed = _of_cluster(command.fingerprint) != _of_cluster(cluster.fingerprint) or not command.keep_changes
     cluster, effects = _drop_nodes(cluster, command)
-    saving = cluster.settings.power
+    saving, mcs_before = cluster.settings.power, cluster.settings.mcs
     if cluster.machine_version >= 2 and command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
         cluster = redeclared.with_memory_counted(cluster)
     if cluster.scheduling.priorities.weights is not None and command.scheduling.priorities.weights is None:
@@ -92,6 +93,8 @@ def _configured(cluster: Cluster, command: Configure) -> Outcome:
     cluster, _, unpowered = power.reconfigured(cluster, saving, command.nodes, command.now_s, is_new=changed)
     cluster, failed = _fail_displaced(cluster, command.now_s)
     cluster = accounts.caught_up(cluster, command.now_s)
+    if cluster.settings.mcs != mcs_before:
+        cluster = mcs.relabel_jobs(cluster)
     cluster = open_times.retimed(cluster, command.now_s).with_(
         nodes_changed_s=command.now_s, partitions_changed_s=command.now_s, jobs_changed_s=command.now_s
     )

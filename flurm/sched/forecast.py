@@ -18,12 +18,14 @@ from flurm.core.places import features, licenses
 from flurm.core.places.names import BadNodeList, names_unknown_nodes
 from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, misfit_of, wanted_of
 from flurm.core.places.tenancy import Tenants, wants_to_be_alone
+from flurm.core.policy.mcs import label_for_nodes
 from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.resources import NOTHING
 from flurm.core.reservations.access import names_in
+from flurm.sched.mcs import NodeLabels
 from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import partitions_to_try
 from flurm.sched.reserved import Calendar, Fence
@@ -127,7 +129,9 @@ def _in_partition(
         eligible &= demand.required
     preemptor, shape = Preemptor(cluster, timeline), shape_of(cluster, layout, wanted, partition, fence)
     ignored, is_alone = preemptor.not_waited_for(job, shape), wants_to_be_alone(wanted, partition)
-    closed_at = Tenants(cluster, timeline.soon_s).closed_to(job.spec.user_id, alone=is_alone)
+    by_user = Tenants(cluster, timeline.soon_s).closed_to(job.spec.user_id, alone=is_alone)
+    label = label_for_nodes(cluster.settings.mcs, job.spec)
+    closed_at = NodeLabels(cluster, timeline).closed_to(label, by_user) or by_user
     found = timeline.earliest(demand, eligible & fence.within, duration_s(wanted, partition), closed_at, fence, ignored)
     if found is None:
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE

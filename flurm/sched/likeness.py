@@ -15,7 +15,7 @@ from flurm.core.records.bulk import SMALL
 from flurm.core.records.jobs import JobSpec
 
 NO_LINE = b""
-_WHERE = "partitions", "qos", "reservation", "req_switch", "waivers"
+_WHERE = "partitions", "qos", "reservation", "req_switch", "waivers", "mcs_label"
 _REQUEST = attrgetter(*_WHERE, *Wanted._fields, "licenses", "prefer", "time_min_min", "buffer_bytes")
 _PAYER = attrgetter("user_id", "user_name", "account", "qos", "partitions", "waivers")
 _BY_VALUE = 2

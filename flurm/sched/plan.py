@@ -346,6 +346,9 @@ class Pass:
         candidates = (
             shape.eligible if self.depth or shape.reservation else shape.eligible & ~self._waiting.blocked_nodes
         )
+        if shape.mcs_label is not None:
+            # A label closes the whole node, so even spare cores would delay a job with a backfill reservation there.
+            candidates &= ~self.timeline.promised_before(self.now_s + shape.duration_s)
         closed_at = self._screen.closed_to(shape)
         return candidates if closed_at is None else candidates & ~closed_at(self.now_s)
 

@@ -12,6 +12,7 @@ from flurm.core.nodes.power.ceiling import Ceiling
 from flurm.core.places import licenses
 from flurm.core.places.placement import wanted_of
 from flurm.core.places.tenancy import Tenants, wants_to_be_alone
+from flurm.core.policy.mcs import label_for_nodes
 from flurm.core.policy.tally import Need, Tally
 from flurm.core.policy.terms import MOST_KEPT
 from flurm.core.records.bulk import SMALL
@@ -23,6 +24,7 @@ from flurm.core.records.nodes import Partition
 from flurm.sched import limits, shapes
 from flurm.sched.likeness import likenesses
 from flurm.sched.limits import Standing
+from flurm.sched.mcs import NodeLabels
 from flurm.sched.reserved import OPEN, Calendar, Fence
 from flurm.sched.roster import Entry, Roster
 from flurm.sched.shapes import Shape
@@ -58,6 +60,7 @@ class Screen:
         self._of_lines: dict[tuple[bytes, int], Shape] = {}
         self._last_need = Need({}, 0)
         self._stays: list[tuple[int, int, Allocation]] = []
+        self._labels = NodeLabels(cluster, timeline)
         self._tenants: Tenants | None = None
         """Only where somebody has nodes for his own jobs alone, or wants to."""
         if {*map(_OWNER, self._layout.nodes)} - {None}:
@@ -185,6 +188,7 @@ class Screen:
         self._stays.append((self._now_s + shape.duration_s, job.spec.user_id, shape.owned(allocation)))
         if self._tenants is not None:
             self._tenants.start(*self._stays[-1])
+        self._labels.add(shape.mcs_label, self._now_s + shape.duration_s, allocation)
         if self._cluster.accounting.has_limits:
             self.tally.add(standing.terms, self._need(job, shape, allocation))
             self._roster.take(standing.terms.groups)
@@ -199,10 +203,11 @@ class Screen:
         return tenants
 
     def closed_to(self, shape: Shape) -> ClosedAt | None:
-        """The nodes that other users' jobs keep from it."""
-        if self._tenants is None or shape.user_id is None:
-            return None
-        return self._tenants.closed_to(shape.user_id, alone=shape.alone)
+        """Return the nodes that jobs of other users or with other MCS labels keep from a shape."""
+        by_user = None
+        if self._tenants is not None and shape.user_id is not None:
+            by_user = self._tenants.closed_to(shape.user_id, alone=shape.alone)
+        return self._labels.closed_to(shape.mcs_label, by_user)
 
     def _most_switches(self, job: Job) -> int:
         """How many leaf switches the job may be spread over now (--switches=count@max-time); 0: as many as need be."""
@@ -222,7 +227,8 @@ class Screen:
         borrowed = self.calendar.borrowed_by(spec) if spec.warn_flags else ()
         asking = self._likenesses[spec].asking
         lasting = asking, partition.name, standing.terms.qos.flags, standing.most_nodes, most_switches
-        key = lasting, reservation, borrowed, None if self._tenants is None else spec.user_id
+        label = label_for_nodes(self._cluster.settings.mcs, spec)
+        key = lasting, reservation, borrowed, label, None if self._tenants is None else spec.user_id
         if (shape := self._shapes.get(key)) is not None:
             return shape
         fence = self.calendar.fence(reservation, borrowed)
@@ -233,6 +239,7 @@ class Screen:
                 self._blanks[lasting] = self._new_shape(spec, partition, standing, OPEN, most_switches)
             shape = self._blanks[lasting].behind(fence)
         self._shapes[key] = shape
+        shape.mcs_label = label
         if shape.alone and self._tenants is None:
             self._tenants = self._who_is_where()
         shape.user_id = None if self._tenants is None else spec.user_id

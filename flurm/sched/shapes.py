@@ -36,6 +36,8 @@ class Shape:
     user_id: int | None = None
     """Whose jobs these are, where that decides on which nodes they may be."""
     alone: bool = False
+    mcs_label: str | None = None
+    """The MCS label that these jobs give their nodes."""
     need: Need | None = None
     failed: bool = False
     """Resources only shrink during a pass: what did not fit does not fit again."""

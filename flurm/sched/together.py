@@ -7,7 +7,9 @@ that would like more nodes than they need come last then, and in the end make do
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import reduce
 from itertools import product
+from operator import or_
 
 from msgspec.structs import replace
 
@@ -21,10 +23,12 @@ __all__ = ["places"]
 def places(shapes: Sequence[Shape], candidates: Sequence[int], free: Free, at_s: int) -> list[Allocation] | None:
     """One for each shape, out of its candidates; None unless there is one for all."""
     for (turns, demands), is_apart in product(_ways([each.demand for each in shapes], candidates), (True, False)):
-        left, used, found = free.copy(), 0, {}
+        left, used, found = free.copy(), 0, dict[int, Allocation]()
         for n in turns:
             shape = shapes[n]
-            place = shape.fence.place(demands[n], left, candidates[n] & ~used, at_s, at_s + shape.duration_s)
+            other_labels = (each.node_mask for k, each in found.items() if shapes[k].mcs_label != shape.mcs_label)
+            closed = reduce(or_, other_labels, used)
+            place = shape.fence.place(demands[n], left, candidates[n] & ~closed, at_s, at_s + shape.duration_s)
             if place is None:
                 break
             left.take(place)

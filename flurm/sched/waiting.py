@@ -156,6 +156,8 @@ class Waiting:
 
 
 def _kept_for(shape: Shape, place: Allocation, free: Free) -> Allocation:
-    """All cores of its nodes, where it shares them with no other user."""
+    """All cores of its nodes, where it shares them with no other user or MCS label."""
+    if not shape.alone and shape.mcs_label is None:
+        return place
     cores = free.layout.all_cores
-    return place.with_(shares=tuple(e.with_(cores=cores[e.node]) for e in place.shares)) if shape.alone else place
+    return place.with_(shares=tuple(e.with_(cores=cores[e.node]) for e in place.shares))

@@ -14,6 +14,7 @@ from flurm.core.places.switching import reaches
 from flurm.core.places.tenancy import WITH_ITS_USER
 from flurm.core.places.wanted import takes_whole_nodes, wanted_of
 from flurm.core.policy import tres
+from flurm.core.policy.mcs import label_for_nodes, node_label
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Node, Partition
@@ -44,6 +45,10 @@ def no_room(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> str
     idle = f"{in_all} of {sum(node.job_cpus for node in nodes)} CPUs in service are idle"
     idle += f" ({', '.join(notes)})" if notes else ""
     needs = _how_much(cluster, spec, demand, partition, suited) + _where(spec, partition)
+    if label := label_for_nodes(cluster.settings.mcs, spec):
+        needs += f", on nodes that are empty or have the MCS label {label}"
+    elif any(node_label(cluster, node) for node in suited):
+        needs += ", on nodes without an MCS label"
     needs += _how_near(cluster, job, partition, nodes, now_s)
     needs += ", and for room for its other parts at the same time" if job.parts else ""
     return f"is next in {there} {idle}, and waits for {needs}"

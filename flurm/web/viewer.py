@@ -19,6 +19,7 @@ from actors.health_checker import census
 from actors.tracer import Span
 from flurm.bridge import requests, rights
 from flurm.bridge.context import Context
+from flurm.bridge.rights import STRANGER
 from flurm.bridge.shown.which_jobs import is_hidden
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
@@ -34,8 +35,6 @@ from protocol.versions import NEWEST
 __all__ = ["ADMINISTRATOR", "STRANGER", "Viewer", "listed"]
 
 ADMINISTRATOR = 0
-STRANGER = 0xFFFFFFFF
-"""No user has this uid, so nothing is his own and no group has him."""
 
 _FIGURES = ("plugin", "queue", "started")
 """What a span says of no user, job or node."""

@@ -72,7 +72,7 @@ UNREAD_FLAGS = {
 }
 ONLY_KEPT = {
     "says what a job is, and asks for nothing": "extra submit_line submit_host submit_sid",
-    "of plugins that FLURM has not": "delay_boot_s mcs_label network",
+    "of plugins that FLURM has not": "delay_boot_s network",
     "no command has an option for it": "boards_per_node ntasks_per_board sockets_per_board",
     "sbatch tells srun by a variable": "mem_bind mem_bind_type",
     "a job always waits for all its nodes": "wait_all_nodes",

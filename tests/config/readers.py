@@ -24,6 +24,7 @@ ACTING = (
     "configless",
     "drop_in",
     "membership",
+    "mcs",
     "munge_key",
     "nodes",
     "plugstack",

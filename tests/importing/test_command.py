@@ -150,10 +150,10 @@ def test_slurmctld_is_not_ended_while_it_has_records_that_slurmdbd_lacks(conf, s
 
 @pytest.mark.parametrize("form", [[], ["--json"]])
 def test_what_slurm_conf_asks_for_in_vain_is_told(conf, slurmctld, capsys, form):
-    path = conf(more="SelectType=select/linear\nMCSPlugin=mcs/account\nDebugFlags=Backfill\n")
+    path = conf(more="SelectType=select/linear\nUsePam=1\nDebugFlags=Backfill\n")
     assert flurm(["import", "--from", "localhost", "--dry-run", "-f", path, *form]) == 0
     told = re.findall(r"slurm\.conf:\d+: (\w+)", capsys.readouterr().out)
-    assert told == ["SelectType", "MCSPlugin"]
+    assert told == ["SelectType", "UsePam"]
 
 
 def test_slurmctld_is_not_ended_for_nodes_that_could_read_no_message_afterwards(conf, slurmctld, capsys):

@@ -119,6 +119,12 @@ def test_a_leader_of_the_second_release_computes_the_same_generation(states):
         assert configure.read_from(read(path)).fingerprint.split("/")[0] == stored.fingerprint.split("/")[0], path
 
 
+@pytest.mark.parametrize("commit", [FIRST, SECOND])
+def test_a_deleted_partition_stays_deleted(states, site, commit):
+    cluster = apply(states[commit][site], c.DeletePartition(now_s=2, user_id=0, name="spare")).cluster
+    assert list(restart(restart(cluster, site), site).partitions) == ["debug"]
+
+
 def test_keys_that_the_first_release_ignored_take_effect(states, site):
     cluster = restart(states[FIRST][site], site)
     assert cluster.partitions["debug"].max_cpus_per_socket == 2
@@ -150,6 +156,14 @@ def test_an_edit_discards_changes_at_a_restart(tmp_path, old, new):
 def test_stating_defaults_is_not_an_edit(tmp_path, line):
     cluster = changed_today(write(tmp_path, SITE))
     assert restart(cluster, write(tmp_path, f"{line}\n{SITE}")).partitions["debug"].max_time_min == 77
+
+
+def test_the_second_release_decodes_the_command_until_version_3_is_active(releases, tmp_path):
+    command = configure.command(read(write(tmp_path, f"MCSPlugin=mcs/user\n{SITE}")), now_s=1, keep_changes=True)
+    script = "import sys; from flurm.core.commands import decode; decode(sys.stdin.buffer.read())"
+    decode = [*running(releases[SECOND]), sys.executable, "-c", script]
+    encoded = [c.encode(for_machine_version(command, version)) for version in (2, 3)]
+    assert [subprocess.run(decode, input=each, check=False).returncode for each in encoded] == [0, 1]
 
 
 def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path):
@@ -199,6 +213,9 @@ def test_changes_survive_while_leadership_alternates_between_releases(releases):
         def start(self, name, code=releases[SECOND]):
             super().start(name, code)
 
+        def _config(self, name):
+            return super()._config(name) + '\n[flurm.slurm]\nMCSPlugin = "mcs/user"\nMCSParameters = "enforced"\n'
+
     def upgrade(name):
         three.kill(name, signal.SIGTERM)
         three.start(name, TODAY)
@@ -220,6 +237,7 @@ def test_changes_survive_while_leadership_alternates_between_releases(releases):
         for name in ("c2", "c1"):
             lead(name)
             assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
+        assert "root" not in three.command("squeue -h -O mcslabel")
         upgrade("c2")
         upgrade("c3")
         three.await_that("version 3 is active", lambda: three.status("c1").get("machine_version", 0) >= 3)
@@ -228,3 +246,4 @@ def test_changes_survive_while_leadership_alternates_between_releases(releases):
             lambda: {each["configuration"] for each in three.status("c1").get("members", ())} == {"same"},
         )
         assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
+        three.await_that("MCS is in effect", lambda: {*three.command("squeue -h -O mcslabel").split()} == {"root"})

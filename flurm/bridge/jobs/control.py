@@ -11,6 +11,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs import new_values, privileges
 from flurm.bridge.jobs.admission import keep_open_partitions
 from flurm.bridge.jobs.asked import LINE, NAME, asked, dependencies_of
+from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import owner_of, vouched_for
 from flurm.bridge.jobs.submission import mail_address
 from flurm.bridge.orders import Notify
@@ -80,7 +81,7 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
         strict=bool(dependencies) and releases.refuses_what_never_fits(context.version),
         end_s=record.end_time if context.cluster.machine_version >= 2 else 0,
     )
-    checks = _check_budget, _check_move, _check_devices
+    checks = _check_budget, _check_move, _check_devices, _check_group_label
     return next(filter(None, (check(context.cluster, command) for check in checks)), None) or for_jobs(command)
 
 
@@ -108,6 +109,15 @@ def _check_devices(cluster: Cluster, command: UpdateJob) -> Rejected | None:
     if command.spec_changes.keys().isdisjoint(("tres_per_job", "tres_per_node")):
         return None
     return next(filter(None, (new_values.refusal_of_devices(*each) for each in _outcomes(cluster, command))), None)
+
+
+def _check_group_label(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+    """Check a new label against the groups of the job's user. A running job may be pending when the update applies."""
+    if not (label := command.spec_changes.get("mcs_label")):
+        return None
+    specs = {job.spec for job in records_named(cluster, command.target) if may_touch(cluster, job, command.user_id)}
+    results = (with_group_label(cluster.settings.mcs, spec.with_(mcs_label=label)) for spec in specs)
+    return next((each for each in results if isinstance(each, Rejected)), None)
 
 
 def _outcomes(cluster: Cluster, command: UpdateJob) -> Iterator[tuple[JobSpec, JobSpec]]:

@@ -59,7 +59,7 @@ def _listing(context: Context, show_flags: int, user_id: int | None = None) -> A
     skips_revoked = may_skip and not show_flags & ShowFlag.ALL  # until 22.05 operators are listed them unasked
     show_flags = rights.shown(context, show_flags)
     if rights.hides(context, PrivateData.JOBS):
-        if _coordinates(context):
+        if _sees_other_users_jobs(context):
             jobs = rights.listed_jobs(context, View(user_id).jobs(context.cluster), show_flags)
             return _jobs(context, list(jobs), show_flags)
         if user_id not in (None, context.uid):
@@ -74,10 +74,10 @@ def _listing(context: Context, show_flags: int, user_id: int | None = None) -> A
     return MessageType.RESPONSE_JOB_INFO, body
 
 
-def _coordinates(context: Context) -> bool:
-    """Whether whoever asks looks after some account."""
+def _sees_other_users_jobs(context: Context) -> bool:
+    """Return whether PrivateData=jobs may show the caller other users' jobs, as a coordinator or by MCS label."""
     user = context.cluster.registry.user_with(context.uid)
-    return user is not None and bool(user.coordinates)
+    return (user is not None and bool(user.coordinates)) or rights.sees_jobs_by_label(context)
 
 
 def _has_no_news(context: Context, last_update_s: int) -> bool:
@@ -160,8 +160,8 @@ def _all_jobs(context: Context) -> list[Job]:
     """All jobs that PrivateData does not keep from whoever asks."""
     if not rights.hides(context, PrivateData.JOBS):
         return View().jobs(context.cluster)
-    jobs = View(None if _coordinates(context) else context.uid).jobs(context.cluster)
-    return [job for job in jobs if rights.may_see_job(context, job)]
+    jobs = View(None if _sees_other_users_jobs(context) else context.uid).jobs(context.cluster)
+    return list(rights.listed_jobs(context, jobs, ShowFlag.ALL))
 
 
 def job_ready(request: wire.JobIdRequest, context: Context) -> Answer:

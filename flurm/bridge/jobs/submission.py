@@ -17,6 +17,7 @@ from flurm.bridge.jobs import privileges
 from flurm.bridge.jobs.admission import keep_open_partitions, shown_host_of_client
 from flurm.bridge.jobs.asked import asked, dependencies_of
 from flurm.bridge.jobs.fields import split
+from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import owner_of
 from flurm.bridge.jobs.sampling import is_too_seldom
 from flurm.bridge.nodes.identities import login_of
@@ -196,7 +197,10 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
     if spec.acctg_freq and is_too_seldom(spec, context):
         return Rejected(Refusal.INVALID_ACCT_FREQ)
     script = Script(argv=tuple(item for item in record.argv if item is not None)).with_(**own)
-    return RequestBudget(context.cluster).charge(spec) or (spec, script)
+    labelled = with_group_label(context.cluster.settings.mcs, spec)
+    if isinstance(labelled, Rejected):
+        return labelled
+    return RequestBudget(context.cluster).charge(spec) or (labelled, script)
 
 
 def _with_full_nodes(spec: JobSpec) -> JobSpec:

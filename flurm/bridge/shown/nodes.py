@@ -16,6 +16,7 @@ from flurm.bridge.shown.resources import tres_text
 from flurm.core.jobs.targets import describe
 from flurm.core.nodes.power.idle import Span
 from flurm.core.policy import tres
+from flurm.core.policy.mcs import node_label
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
@@ -230,6 +231,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         real_memory=node.real_memory_mib,
         tmp_disk=node.tmp_disk_mib,
         owner=NO_VAL if node.owner is None else node.owner,
+        mcs_label=node_label(cluster, node),
         cpus_efctv=node.job_cpus,
         core_spec_cnt=node.system_cores.bit_count(),
         cpu_spec_list=describe(system_cpus) if system_cpus else None,

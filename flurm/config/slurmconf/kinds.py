@@ -70,6 +70,14 @@ def _exit_codes(text: str) -> tuple[int, ...]:
     return tuple(sorted(codes))
 
 
+def _mcs_plugin(text: str) -> str | None:
+    """Return the plugin's name without its prefix, or None if MCS is off."""
+    name = text.lower().removeprefix("mcs/")
+    if name not in ("account", "group", "user", "label", *_NOTHING):
+        raise ValueError("expected mcs/account, mcs/group, mcs/user, mcs/label or mcs/none")
+    return None if name in _NOTHING else name
+
+
 def _word(name: str, *words: str) -> Kind:
     return Kind(name, v.one_of(*words))
 
@@ -277,6 +285,7 @@ _PROLOG = _flags("", f.PROLOG_BITS)
 PROLOG_FLAGS = Kind("prolog flags", lambda text: lower_words(str(_PROLOG.parse(text))), _PROLOG.wire)
 WORDS = Kind("words", lower_words)
 PRIVATE_DATA = _words("private data", f.PRIVATE_BITS)
+MCS_PLUGIN = Kind("text", _mcs_plugin)
 HEALTH_STATES = _words("node states", f.HEALTH_BITS)
 RECONFIG_FLAGS = _words("words", f.RECONFIG_BITS)
 TASK_OPTIONS = _words("words", f.TASK_BITS)

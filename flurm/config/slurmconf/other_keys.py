@@ -31,11 +31,6 @@ DIFFERING = (
         Key("PowerAction", POWER_ACTION, since="26.05"),
     ),
     *block(
-        State.DIFFERS, "jobs are not kept apart by their labels",
-        Key("MCSParameters", TEXT, "mcs_plugin_params"),
-        Key("MCSPlugin", TEXT, "mcs_plugin", was("mcs/none"), same=("mcs/none",)),
-    ),
-    *block(
         State.DIFFERS, "flurmd opens no PAM session for a job, so limits.conf does not count; a real slurmd does",
         Key("UsePam", YES_NO, same=("0", "no", "false", "down")),
     ),

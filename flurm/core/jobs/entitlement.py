@@ -7,7 +7,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, open_times
 from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
 from flurm.core.places import licenses
-from flurm.core.policy import tally, waivers
+from flurm.core.policy import mcs, tally, waivers
 from flurm.core.policy.terms import ENFORCE_USAGE_THRES, Bound, groups_in, terms_of
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
@@ -31,7 +31,7 @@ def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
 
 def _completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
     spec = accounts.without_strange_account(cluster, spec.with_(partitions=partition_names(cluster, spec)))
-    spec = accounts.filled_in(cluster, spec)
+    spec = mcs.with_default_label(cluster.settings.mcs, accounts.filled_in(cluster, spec))
     spec = with_defaults(cluster, spec)  # its QOS may free it of MinNodes
     if spec.takes_max_time and spec.time_limit_min is None and (most := open_times.allowed(cluster, spec)):
         return spec.with_(time_limit_min=most)
@@ -46,6 +46,8 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     if code := _of_changes(cluster, before, spec) if before else _of_terms(cluster, spec):
         is_list = code is Refusal.INVALID_QOS and "," in (spec.qos or "")
         return Rejected(code, "FLURM does not choose between QOS: name one" if is_list else None)
+    if was is None and not mcs.has_valid_label(cluster.settings.mcs, spec):
+        return Rejected(Refusal.INVALID_MCS_LABEL)
     counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
     for name in spec.partitions if cluster.accounting.has_limits else ():
         terms = terms_of(cluster, spec, name)

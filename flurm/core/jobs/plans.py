@@ -13,7 +13,7 @@ from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
 from flurm.core.places import licenses
 from flurm.core.places.placement import check_still_free
-from flurm.core.policy import precedence, priority
+from flurm.core.policy import mcs, precedence, priority
 from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
@@ -149,7 +149,8 @@ def _startable(cluster: Cluster, start: Start, now_s: int) -> Job | None:
             return None
         if job.array.max_running and arrays.running_tasks(cluster, job.array.job_id) >= job.array.max_running:
             return None
-    return job if check_still_free(cluster, start.allocation, job.spec.user_id) else None
+    is_free = check_still_free(cluster, start.allocation, job.spec.user_id)
+    return job if is_free and mcs.may_share_nodes(cluster, job.spec, start.allocation) else None
 
 
 def _start(cluster: Cluster, job: Job, start: Start, plan: ApplyPlan) -> tuple[Cluster, Job]:

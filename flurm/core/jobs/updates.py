@@ -16,7 +16,7 @@ from flurm.core.outcome import Outcome, is_operator, may_act_as, may_touch, reje
 from flurm.core.places import asks, licenses
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.wanted import Wanted
-from flurm.core.policy import waivers
+from flurm.core.policy import mcs, waivers
 from flurm.core.policy.priority import weighed, within_bounds
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
@@ -169,6 +169,11 @@ def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job |
             return Rejected(bad.refusal)
     spec = job.spec if job.spec.partitions else job.spec.with_(partitions=(job.partition,))
     spec = spec if accounts.DECIDING.isdisjoint(changes) else accounts.filled_in(cluster, spec)
+    if job.state is JobState.PENDING and not mcs.DECIDING_FIELDS.isdisjoint(changes):
+        label = mcs.with_default_label if "mcs_label" in changes else mcs.with_derived_label
+        spec = label(cluster.settings.mcs, spec)
+        if not mcs.has_valid_label(cluster.settings.mcs, spec):
+            return Rejected(Refusal.INVALID_MCS_LABEL)
     spec = waivers.after_a_change(spec, changes, by_operator=is_operator(cluster, command.user_id))
     looked_at = (*accounts.DECIDING, "reservation", *(Wanted._fields if job.is_pending else ()))
     tasks = arrays.tasks_of(job).bit_count() if job.array else 1

@@ -17,6 +17,7 @@ from flurm.core.records.buffers import BufferTerms, Pools
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.letters import Awaits, Claim, Letter, Line
+from flurm.core.records.mcs import Mcs
 from flurm.core.records.members import Members
 from flurm.core.records.namesakes import Namesakes
 from flurm.core.records.nodes import Node, Partition, Switch
@@ -105,6 +106,8 @@ class Settings(Record, frozen=True):
     takes_any_preference: bool = False
     takes_any_license_count: bool = False
     """Whether a job may ask for, or prefer, features that no node has yet, and for more of a license than there is."""
+    mcs: Mcs | None = None
+    """None without an MCSPlugin, and before machine version 3."""
 
 
 class Accounting(Record, frozen=True):

@@ -43,7 +43,9 @@ class Kinds:
             for job in cluster.jobs.values():
                 spec = job.spec
                 where = job.partition, job.allocation is None, job.pause.by_signal
-                alike[spec.user_id, spec.account, spec.partitions, where, job.state, job.flags].append(job)
+                alike[spec.user_id, spec.account, spec.mcs_label, spec.partitions, where, job.state, job.flags].append(
+                    job
+                )
             kinds = [Kind(each[0], each) for each in alike.values()]
             self._known = cluster.jobs, kinds
         return kinds
