@@ -59,7 +59,7 @@ def test_the_index_lists_every_decision() -> None:
 
 def test_the_diagram_shows_the_declared_children_of_each_supervisor() -> None:
     """Unlike the comparison with a running controller, this covers children that exist only during a connection."""
-    drawn = tree.DRAWN_CHILDREN | {"flurm_sched_plugin_sup": ["flurm_sched_plugin"]}  # drawn as its three instances
+    drawn = tree.DRAWN_CHILDREN
     specs = {name: importlib.import_module(f"supervisors.{name}").SPEC for name in drawn}
     assert drawn == {name: [child.id for child in spec.children] for name, spec in specs.items()}
 

@@ -19,11 +19,14 @@ _PAGE = Path(__file__).parents[2] / "docs/internals/architecture.md"
 
 STRATEGY: dict[str, str] = dict(re.findall(r'(\w+)\(\["\1<br>(\w+)"\]\)', _DIAGRAM))
 DRAWN_CHILDREN: dict[str, list[str]] = {name: [] for name in STRATEGY}
-"""The children of each supervisor in the diagram, including the templates of unnamed processes."""
+"""The children of each supervisor in the diagram, including the templates of dynamic children."""
 for _parent, _children in re.findall(r"(\w+) --> (.+)", _DIAGRAM):
     DRAWN_CHILDREN[_parent] += _children.split(" & ")
+_NAMED_INSTANCES = {template: [] for template in (UNNAMED, *SESSIONS)} | {
+    template: label.split("<br>") for template, label in re.findall(r'(\w+)\["(.+)"\]', _DIAGRAM)
+}
 CHILDREN = {
-    parent: tuple(child for child in children if child not in (UNNAMED, *SESSIONS))
+    parent: tuple(name for child in children for name in _NAMED_INSTANCES.get(child, [child]))
     for parent, children in DRAWN_CHILDREN.items()
 }
 PARENT = {child: parent for parent, children in CHILDREN.items() for child in children}
