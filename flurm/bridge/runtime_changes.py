@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from flurm.bridge import configure
 from flurm.bridge.fingerprints import Fingerprint, portable_digest
+from flurm.config.reconfigure import changed_s
 from flurm.config.records import Config, PartitionConfig
 from flurm.core.commands import Configure
 from flurm.core.configuration import CONFIGURED_NODE_FIELDS
@@ -84,11 +85,15 @@ def _from_first_release(command: Configure, config: Config, cluster: Cluster) ->
     stored = Fingerprint.parse(cluster.fingerprint)
     readings = _first_release_readings(config)
     old_config = next((each for each in readings if portable_digest(cluster.settings, each) == stored.portable), None)
+    node_fields: Iterable[str] = CONFIGURED_NODE_FIELDS
     if old_config is None:
-        return command
+        if not 0 < changed_s(config) < cluster.configured_s:
+            return command
+        # The files have not been written since, so this release parses them, or detects the hardware, differently.
+        old_config, node_fields = config, ("weight", "features", "active_features")
     old = configure.command(old_config, now_s=command.now_s, keep_changes=True)
     nodes = tuple(
-        _merge(before, now, cluster.nodes.get(now.name, now), CONFIGURED_NODE_FIELDS)
+        _merge(before, now, cluster.nodes.get(now.name, now), node_fields)
         for before, now in zip(old.nodes, command.nodes, strict=True)
     )
     partitions = dict(sorted(cluster.partitions.items()))

@@ -125,6 +125,14 @@ def test_a_deleted_partition_stays_deleted(states, site, commit):
     assert list(restart(restart(cluster, site), site).partitions) == ["debug"]
 
 
+@pytest.mark.parametrize("keys", ["max_time = 10, default_time = 20", 'resume_timeout = "2:30"'])
+def test_changes_survive_if_an_untouched_file_is_parsed_differently(releases, tmp_path, keys):
+    path = tmp_path / "flurm.toml"
+    path.write_text(f'[flurm]\nnodes = [{{ name = "n1" }}]\npartitions = [{{ name = "debug", {keys} }}]\n')
+    stored = written_by(releases[FIRST], [path])[path].with_(configured_s=int(path.stat().st_mtime) + 1)
+    assert restart(stored, path).partitions["debug"].max_time_min == 77
+
+
 def test_keys_that_the_first_release_ignored_take_effect(states, site):
     cluster = restart(states[FIRST][site], site)
     assert cluster.partitions["debug"].max_cpus_per_socket == 2
