@@ -162,6 +162,10 @@ class Books:
             for suffix in ("", "-wal", "-shm"):
                 with suppress(FileNotFoundError):
                     Path(f"{file}{suffix}").rename(f"{target}{suffix}")
+            # A faulty release may be repaired again and again. Only the first and the latest store are kept.
+            for old in sorted(file.parent.glob(f"{file.name}.replaced-*[0-9]"))[1:-1]:
+                for suffix in ("", "-wal", "-shm"):
+                    Path(f"{old}{suffix}").unlink(missing_ok=True)
             sync_directory(file.parent)
             log.warning("rebuilding the accounting history from other controllers", old_store=str(target))
         self._rebuild_marker.unlink(missing_ok=True)

@@ -5,6 +5,7 @@ import os
 import pytest
 from click.testing import CliRunner
 
+from flurm.accounting.books import Books
 from flurm.cli.main import group
 from flurm.storage.layout import Store
 from tests.accounting.replicas import corrupt_table
@@ -54,3 +55,15 @@ def test_full_file_system_is_reported(accounting, monkeypatch):
     monkeypatch.setattr("flurm.accounting.check.MIN_FREE_BYTES", 1 << 62)
     result = check(accounting)
     assert result.exit_code == 1 and "is full" in result.output
+
+
+def test_repeated_rebuilds_keep_only_the_first_and_the_latest_store(tmp_path):
+    books, seen = Books(tmp_path), set()
+    for _ in range(4):
+        books.database()
+        books.request_rebuild()
+        books.take()
+        kept = set(books.directory.glob("history.db.replaced-*[0-9]"))
+        seen |= kept
+    books.close()
+    assert (len(seen), kept) == (4, {min(seen), max(seen)})
