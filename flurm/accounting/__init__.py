@@ -1,4 +1,6 @@
-"""Accounting: the *registry* of who may be charged, and the *history* of what has run. See docs/accounting.md.
+"""Accounting: the *registry* of who may be charged, and the *history* of what has run.
+
+See docs/administration/accounting.md.
 
     a controller's log --chronicle--> reports --outbox--> history/ (SQL) --.
                           slurmctld --'                                     >-- desk, requests --> sacct, sreport

@@ -1,4 +1,6 @@
-"""A site's SPANK plugins in srun (local context), sbatch and salloc (allocator context): see docs/spank.md.
+"""A site's SPANK plugins in srun (local context), sbatch and salloc (allocator context).
+
+See docs/administration/spank.md.
 
 They are loaded into the command's own process before its options are read, as they bring options. `present()` is them
 for the rest of the command. Where plugstack.conf names none, that is `NONE`, and nothing else of SPANK is imported.

@@ -1,4 +1,4 @@
-"""plugstack.conf: which SPANK plugins a site has, in which order, and what each is told (docs/spank.md).
+"""plugstack.conf: which SPANK plugins a site has, in which order, and what each is told (docs/administration/spank.md).
 
     required|optional PLUGIN [ARGUMENT...]
     include PATTERN

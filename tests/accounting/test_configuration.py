@@ -57,7 +57,7 @@ def test_what_is_switched_off_is_not_missed(tmp_path, line):
 
 
 def test_the_page_names_every_key_that_makes_a_difference():
-    page = (REPO / "docs/flurmdbd.md").read_text()
+    page = (REPO / "docs/administration/flurmdbd.md").read_text()
     assert [key.name for key in SLURMDBD_CONF.keys if key.state is not State.ACCEPTED and key.name not in page] == []
 
 

@@ -198,7 +198,7 @@ def test_a_site_moves_from_slurmdbd_as_written_and_every_answer_stays(release):
         office.does(f"python -m tests.accounting.past {release}", host=True)
         office.does("sacctmgr -i rollup 2024-01-30 2024-03-01")
         before = office.does(LOOK)
-        commands = re.search(r"```sh\n(.*?)```", (REPO / "docs/flurmdbd.md").read_text(), re.DOTALL)[1]
+        commands = re.search(r"```sh\n(.*?)```", (REPO / "docs/administration/flurmdbd.md").read_text(), re.DOTALL)[1]
         stop, *rest, last = commands.replace("/usr/local/sbin", "/mnt/sbin").splitlines()
         assert "flurm import" in office.tries(f"{OWN}; flurmdbd", host=True).stderr
         assert office.does(LOOK) == before

@@ -31,7 +31,7 @@ def office():
 
 @thorough_only
 def test_the_first_ten_minutes_go_as_written(office):
-    page = (REPO / "docs/accounting.md").read_text()
+    page = (REPO / "docs/administration/accounting.md").read_text()
     commands = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
     printed = office.does(f"set -e; export FLURM_CONF={ITS.split()[1]}\n{commands}")
     assert re.search(r"wrap +physics +COMPLETED", printed) and re.search(r"physics +root +root +[2-9] ", printed), (

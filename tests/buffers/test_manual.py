@@ -1,4 +1,4 @@
-"""The setup of docs/burst-buffers.md, as it stands there, with FLURM's own daemons and commands."""
+"""The setup of docs/administration/burst-buffers.md, as it stands there, with FLURM's own daemons and commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from tests.slurm.sandbox import MUNGE_KEY, PATH, Sandbox
 from tests.thorough import thorough_only
 
 CLONE = Path(__file__).parents[2]
-BLOCKS = re.findall(r"^```\w+\n(.*?)^```", (CLONE / "docs/burst-buffers.md").read_text(), re.MULTILINE | re.DOTALL)
+BLOCKS = re.findall(
+    r"^```\w+\n(.*?)^```", (CLONE / "docs/administration/burst-buffers.md").read_text(), re.MULTILINE | re.DOTALL
+)
 WHAT_IS_LEFT = f"{PROGRAMS}/flurm scontrol show job; tail -n 20 $(find /var/l* /var/spool -name '*.log')"
 
 

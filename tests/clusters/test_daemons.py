@@ -56,7 +56,7 @@ def test_our_commands_reach_releases_that_do_not_reach_each_other():
 
 
 def test_the_manuals_two_clusters_run_as_they_stand():
-    page = (REPO / "docs/clusters.md").read_text()
+    page = (REPO / "docs/administration/multi-cluster.md").read_text()
     starts, jobs = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     with Sandbox() as sandbox:
 

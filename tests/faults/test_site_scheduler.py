@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import textwrap
 import time
 from pathlib import Path
 
@@ -14,8 +13,8 @@ from tests.thorough import thorough_only
 
 pytestmark = thorough_only
 
-PAGE = (Path(__file__).parents[2] / "docs" / "hooks.md").read_text()
-POLICY = textwrap.dedent(PAGE[PAGE.index("    # site_policy.py") : PAGE.index("`cluster` is the whole state")])
+PAGE = (Path(__file__).parents[2] / "docs/administration/scheduling.md").read_text()
+POLICY = PAGE[PAGE.index("# site_policy.py") :].partition("```")[0]
 """The manual's example."""
 
 

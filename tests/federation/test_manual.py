@@ -1,4 +1,4 @@
-"""The setup of docs/federation.md, as it stands there; and what that page says of a sibling that hangs."""
+"""Run the example of docs/administration/federation.md, and check what it says about unavailable members."""
 
 import re
 from pathlib import Path
@@ -10,7 +10,7 @@ from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import MUNGE_KEY, PATH, Sandbox
 from tests.thorough import thorough_only
 
-PAGE = (Path(__file__).parents[2] / "docs/federation.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/administration/federation.md").read_text()
 *FILES, COMMANDS = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 pytestmark = thorough_only

@@ -248,8 +248,8 @@ def test_a_hook_that_waits_outside_python_is_left_behind_and_the_next_request_is
 
 
 def test_the_manual_has_the_bounds_of_the_line():
-    page = (Path(__file__).parents[2] / "docs" / "hooks.md").read_text()
-    assert f"At most {MOST_IN_LINE} requests stand in line, each for {IN_LINE_S:g} s;" in page
+    page = (Path(__file__).parents[2] / "docs/administration/job-submit-plugins.md").read_text()
+    assert f"At most {MOST_IN_LINE} requests can wait, for up to {IN_LINE_S:g} s each." in page
 
 
 @pytest.mark.parametrize("line", [{"in_line_s": 0.05}, {"places": 1}])

@@ -1,4 +1,4 @@
-"""What docs/logins.md says, with Debian's sshd: its first setup as it stands, and what becomes of a login."""
+"""Run the example of docs/administration/pam-slurm-adopt.md with sshd, and check how sessions are handled."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.slurm.flurm_cluster import PROGRAMS, spawn
 from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, PATH
 from tests.thorough import thorough_only
 
-PAGE = Path(__file__).parents[2] / "docs/logins.md"
+PAGE = Path(__file__).parents[2] / "docs/administration/pam-slurm-adopt.md"
 CONF, AS_ROOT, AS_USER = re.findall(r"^```\w+\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
 ADOPT = "account required pam_slurm_adopt.so action_adopt_failure=deny"
 LIMITS_MEMORY = "JobAcctGatherParams=OverMemoryKill"

@@ -14,7 +14,7 @@ from tests.slurm.sandbox import CLUSTER_DIR, PATH, Sandbox
 from tests.slurm.test_clients import why_not
 from tests.thorough import thorough_only
 
-PAGE = Path(__file__).parents[2] / "docs/spank.md"
+PAGE = Path(__file__).parents[2] / "docs/administration/spank.md"
 ASKS_LIBSLURM = r"""
 #include <slurm/slurm.h>
 #include <slurm/spank.h>

@@ -1,4 +1,4 @@
-"""The two setups of docs/power.md, as they stand there, with FLURM's own daemons and commands.
+"""The two setups of docs/administration/power-saving.md, as they stand there, with FLURM's own daemons and commands.
 
 No container engine runs here: `docker` is the stand-in beside this file, and no image is built.
 """
@@ -19,7 +19,9 @@ from tests.thorough import thorough_only
 
 HERE = Path(__file__).parent
 CLONE = HERE.parents[1]
-BLOCKS = re.findall(r"^```\w+\n(.*?)^```", (CLONE / "docs/power.md").read_text(), re.MULTILINE | re.DOTALL)
+BLOCKS = re.findall(
+    r"^```\w+\n(.*?)^```", (CLONE / "docs/administration/power-saving.md").read_text(), re.MULTILINE | re.DOTALL
+)
 ENV = {"PATH": f"{HERE}:{PROGRAMS}:{PATH}"}
 
 pytestmark = thorough_only

@@ -1,4 +1,4 @@
-"""The recipes of docs/scheduling.md, as they stand there, and what it says is shown, on a real cluster."""
+"""Run the examples of docs/administration/scheduling.md on a real cluster."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from tests.scheduling.story import SHELL
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-PAGE = (Path(__file__).parents[2] / "docs" / "scheduling.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/administration/scheduling.md").read_text()
 OWN = "FLURM_CONF=/mnt/cluster/flurm.toml flurm"
 
 
@@ -55,7 +55,7 @@ def test_the_recipes_work_together_and_are_explained(office):
     assert names.index("one") < names.index("two") < names.index("repair") < names.index("long")
     page = "import sys, urllib.request as u; print(u.build_opener(u.ProxyHandler({})).open(sys.argv[1]).read())"
     assert "MaxJobsPerUser=1" in office.does(SHELL + f'python -c "{page}" http://127.0.0.1:9090/jobs/$(id_of two)')
-    office.does(blocks("console")[1].splitlines()[1].removeprefix("$ "))
+    office.does(blocks("console")[0].splitlines()[1].removeprefix("$ "))
     assert "utilisation" in office.does(
         "flurm simulate --workload month --config /etc/slurm/slurm.conf --shares physics=3"
     )

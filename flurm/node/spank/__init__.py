@@ -1,4 +1,4 @@
-"""SPANK: a site's plugins in C, as they were built for Slurm (docs/spank.md).
+"""SPANK: a site's plugins in C, as they were built for Slurm (docs/administration/spank.md).
 
 A plugin is a shared library with *hooks*, which are called at points in a job's life, and it calls back for what it
 wants to know or change. It may crash, hang or change the process that it is in, so no daemon and no step manager ever

@@ -1,4 +1,4 @@
-"""Nodes that come and go with demand (docs/power.md).
+"""Nodes that come and go with demand (docs/administration/power-saving.md).
 
     up --idle for SuspendTime, or POWER_DOWN--> POWERING_DOWN --SuspendTimeout--> POWERED_DOWN
     POWERED_DOWN --a job, or POWER_UP--> POWERING_UP --its daemon registers--> up
