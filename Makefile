@@ -36,22 +36,22 @@ $(NATIVE): $(wildcard protocol/native/*.[ch]) flurm/node/starter.c flurm/node/sp
 	@$(PY) protocol/native/build.py
 	@touch $@
 
-native: $(RUNS) ## build the native core anew (other targets do when its C has changed)
+native: $(RUNS) ## rebuild the C extensions (other targets do this when the C sources change)
 	@$(PY) protocol/native/build.py
 
 demo: $(RUNS) $(NATIVE) ## start a cluster, run `echo Hello FLURM` on it, show its output and the queue, stop it
 	@$(PY) -m flurm.cli.demo
 
-run: $(RUNS) $(NATIVE) ## the same, and stay in the foreground until interrupted
+run: $(RUNS) $(NATIVE) ## run the demo and keep its cluster running until interrupted
 	@$(PY) -m flurm.cli.demo --stay
 
-slurm: ## install the Debian packages that tests with real Slurm need (as root; otherwise those tests are skipped)
+slurm: ## install the Debian packages for the tests against real Slurm (needs root; those tests are skipped without them)
 	@.ci/setup-debian
 
 compiled: $(READY) $(NATIVE)  # for the thousands of processes that may not write bytecode
 	@$(PY) -m compileall -q $(SOURCES)
 
-test: compiled slurm ## all tests, WORKERS=4 files of them at a time
+test: compiled slurm ## run the standard test suite in parallel (WORKERS=4)
 	$(PY) -m pytest $(TOGETHER)
 
 $(PROGRAMS): tests/steps/programs.txt | $(READY)
@@ -65,13 +65,13 @@ $(GENERATOR): tests/rest/generator.txt | $(READY)
 	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
-thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) ## all tests in full, or those of an area: PART=wire (PART=? lists them)
+thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
-goldens: compiled slurm ## whether real Slurm still gives what tests have recorded of it (PART=scheduling)
+goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)
 	@$(PY) -m tests.thorough '$(PART)' -m goldens $(TOGETHER)
 
-lint: $(READY) ## style, types, layers, known faults of dependencies
+lint: $(READY) ## check formatting, style, types, import layers and known vulnerabilities in dependencies
 	$(VENV)/bin/ruff format --check $(CHECKED)
 	$(VENV)/bin/ruff check $(CHECKED)
 	$(VENV)/bin/mypy
@@ -82,18 +82,18 @@ fmt: $(READY) ## format the code
 	$(VENV)/bin/ruff format $(CHECKED)
 	$(VENV)/bin/ruff check --fix $(CHECKED)
 
-types: $(READY) ## types alone
+types: $(READY) ## run only the type checker
 	$(VENV)/bin/mypy
 
-sim-raft: $(READY) ## Raft clusters alone, on simulated disks and networks (SEEDS=1000 FIRST=0; a failing seed is printed)
+sim-raft: $(READY) ## test Raft on simulated disks and networks and print failing seeds (SEEDS=1000 FIRST=0)
 	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc)
 	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc) --wipes
 
-otp: $(READY) ## the process runtime beside bare pykka, and 10,000 random trees against a model of supervision
+otp: $(READY) ## benchmark the actor runtime against pykka, and test 10,000 random supervision trees against a model
 	$(PY) -m bench.otp
 	FLURM_MODEL_RUNS=10000 $(PY) -m pytest tests/otp/test_model.py
 
-bench: compiled slurm ## FLURM and Debian's slurmctld side by side, as ratios; what messages cost; one controller and three; accounting
+bench: compiled slurm ## run the benchmarks, including the comparisons with Slurm and HyperQueue
 	$(PY) -m bench
 	$(PY) -m bench --wire
 	$(PY) -m bench --members
@@ -103,25 +103,25 @@ bench: compiled slurm ## FLURM and Debian's slurmctld side by side, as ratios; w
 	$(PY) -m bench.hyperqueue
 	$(PY) -m bench.million 10000 100000
 
-failover: compiled slurm ## kill -9 of the leading controller twenty times under load, gaps measured; cut lines; members that come and go
+failover: compiled slurm ## measure failover by killing the leader 20 times under load; test network partitions and membership changes
 	FLURM_KILLS=20 FLURM_AWAY=50000 FLURM_THOROUGH=1 $(PY) -m pytest -s --timeout 1200 tests/faults/test_failover.py tests/faults/test_partitions.py tests/faults/test_members.py
 
-roots: $(READY) slurm ## Debian roots with Slurm 24.11 and 26.05, for tests against them (as root)
+roots: $(READY) slurm ## build Debian root file systems with Slurm 24.11 and 26.05 for compatibility tests (needs root)
 	$(PY) -m tests.slurm.roots
 
-sim: $(READY) ## the whole tree of three controllers in simulation (SEEDS=1000 of MINUTES=5 each, in JOBS=2 processes)
+sim: $(READY) ## simulate a three-controller cluster with injected faults (SEEDS=1000 runs of MINUTES=5, in JOBS=2 processes)
 	$(PY) -m flurm.cli.main simulate --seeds $(SEEDS) --minutes $(MINUTES) --jobs $(JOBS)
 
-fuzz: $(READY) $(NATIVE) ## mutated input for every decoder, coverage-guided, then under sanitizers (SECONDS=60; a failing input is saved here)
+fuzz: $(READY) $(NATIVE) ## fuzz every decoder, then repeat under sanitizers (SECONDS=60; failing inputs are saved in this directory)
 	$(VENV)/bin/pip install -q -e '.[fuzz]' || echo 'no atheris here: mutations without guidance'
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 	$(PY) -m tests.fuzz.sanitized $(SECONDS)
 
-tla: $(READY) ## the TLA+ specs on their models (MODEL=large for larger ones), broken rules, the simulator's runs
+tla: $(READY) ## model-check the TLA+ specifications and check simulation traces against them (MODEL=large for larger models)
 	@.ci/setup-java
 	$(VENV)/bin/pip install -q -e '.[tla]'
 	FLURM_TLA=1 $(PY) -m pytest -m tla tests/specs
 	$(PY) -m specs --all --model $(MODEL)
 
-clean: ## remove what the targets made here
+clean: ## remove the virtual environment, caches and build output
 	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis dist protocol/native/*.so flurm/node/_starter flurm/node/spank/*.so

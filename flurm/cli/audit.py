@@ -14,17 +14,35 @@ from flurm.console.visible import visible
 
 @click.command("audit")
 @config_option
-@click.option("--since", metavar="TIME", help="As for sacct: 2026-01-31T08:00, now-2days.")
-@click.option("--user", help="Only what this user has done.")
-@click.option("--target", metavar="TEXT", help="Only what was named with this; a node or task also within a range.")
-@click.option("--last", type=click.IntRange(1, 100_000), default=100, show_default=True, help="So many lines.")
+@click.option(
+    "--since", metavar="TIME", help="Show entries since TIME, in sacct's format: 2026-01-31T08:00 or now-2days."
+)
+@click.option("--user", help="Show only actions by this user.")
+@click.option(
+    "--target",
+    metavar="TEXT",
+    help="Show only actions on this job, node or other object, including node and task ranges that contain it.",
+)
+@click.option(
+    "--last",
+    type=click.IntRange(1, 100_000),
+    default=100,
+    show_default=True,
+    help="Number of most recent entries to show.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(
     config_path: Path | None, since: str | None, user: str | None, target: str | None, last: int, as_json: bool
 ) -> None:
-    """Who has cancelled, held, changed, drained or reconfigured what, when and from where; for administrators.
+    """Show the audit log of job and cluster changes.
 
-    Changes of accounts are in `sacctmgr list transactions`.
+    Each entry records who cancelled, held, updated, drained or reconfigured something, when, and from which host. Run
+    this command on a controller host as root or as the controller's user. For changes to accounts, use `sacctmgr list
+    transactions`.
+
+    \b
+    Example:
+      flurm audit --since now-2days --user alice
     """
     try:
         source = f"accounting.audit({moment(since)}, {uid_of(user) if user else None}, {target!r}, {last})"

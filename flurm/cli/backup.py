@@ -33,7 +33,12 @@ file_argument = click.argument("file", type=click.Path(dir_okay=False, path_type
 
 @click.group(name="backup")
 def command() -> None:
-    """Save the cluster's state to one file, check such a file, and begin a cluster from it."""
+    """Create, verify and restore backups of the cluster state.
+
+    \b
+    Example:
+      flurm backup create flurm.tar.gz
+    """
 
 
 @command.command("create")
@@ -41,15 +46,21 @@ def command() -> None:
 @json_option
 @click.argument("file", type=click.Path(dir_okay=False))
 def create(config_path: Path | None, as_json: bool, file: str) -> None:
-    """Write the state of the cluster, with scripts and environments of its jobs, to FILE (a .tar.gz).
+    """Back up the cluster state to FILE, a .tar.gz archive.
 
-    The controller goes on meanwhile. Where none is running the state directory is read instead. Accounts are in it, and
-    their history unless that is in a database of its own; configuration and keys are not.
+    The backup contains jobs with their scripts and environments, nodes, accounts, and the accounting history unless
+    that is in an external database. It does not contain configuration files or keys.
+
+    The controller keeps running during the backup. If it is stopped, the command reads its state directory.
+
+    \b
+    Example:
+      flurm backup create flurm.tar.gz
     """
     if file == "-":
-        raise click.UsageError("a backup does not go to the standard output: name a file, and pass that on")
+        raise click.UsageError("cannot write a backup to standard output; specify a file")
     if file.endswith("/"):
-        raise click.UsageError(f"{file} means a folder: name a file, such as {file}flurm.tar.gz")
+        raise click.UsageError(f"{file} is a directory; specify a file, such as {file}flurm.tar.gz")
     config, target = read_config(config_path), Path(file).absolute()
     try:
         backup.check_replaceable(target)
@@ -66,8 +77,8 @@ def create(config_path: Path | None, as_json: bool, file: str) -> None:
     except StateDirHeld as error:
         who = f"process {error.pid} on {error.host}" if error.pid else "another process"
         raise click.ClickException(
-            f"{who} has {config.state_dir}, and does not answer here, as a controller that is starting or ending: "
-            "try again in a moment, on that host"
+            f"{who} has locked {config.state_dir} but does not respond here; the controller may be starting or "
+            "stopping. Try again shortly on that host"
         ) from error
     except (StorageError, Away, DaemonError) as error:
         raise click.ClickException(str(error)) from error
@@ -78,25 +89,42 @@ def create(config_path: Path | None, as_json: bool, file: str) -> None:
 @json_option
 @file_argument
 def check(as_json: bool, file: Path) -> None:
-    """Read all of FILE and say what it is a backup of. Exit status 1 where it is damaged."""
+    """Verify a backup and summarize its contents.
+
+    The exit status is 1 if the backup is damaged.
+
+    \b
+    Example:
+      flurm backup check flurm.tar.gz
+    """
     try:
         manifest = backup.check(file)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
-    _show({"file": str(file), **manifest.summary()}, "whole", as_json)
+    _show({"file": str(file), **manifest.summary()}, "intact", as_json)
 
 
 @command.command("restore")
 @config_option
 @json_option
-@click.option("--force", is_flag=True, help="Move a state that is there aside, to replaced-<time> in its directory.")
-@click.option("--hold", is_flag=True, help="Hold its jobs: without this, those that have ended since run again.")
+@click.option(
+    "--force", is_flag=True, help="Replace existing state. It is moved to `replaced-TIME` in the state directory."
+)
+@click.option(
+    "--hold",
+    is_flag=True,
+    help="Hold the restored jobs. Otherwise, jobs that finished after the backup was taken run again.",
+)
 @file_argument
 def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, file: Path) -> None:
-    """Make the state in FILE that of this controller, which must be stopped.
+    """Restore a backup into this controller's state directory.
 
-    It begins as a cluster of one. Nothing is touched before all of FILE has been read and found right, and nothing at
-    all where a controller is running or the state directory holds a state already.
+    Stop all controllers first. The backup is verified before anything is changed, and existing state is only replaced
+    with --force. The restored controller starts as the cluster's only member; add the others with `flurm cluster add`.
+
+    \b
+    Example:
+      flurm backup restore --hold flurm.tar.gz
     """
     config = read_config(config_path)
     keep_files_from_others()
@@ -111,26 +139,28 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
     _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
     if config is sites:
         click.echo(
-            f"It is in {config.state_dir}, for `slurmctld`: {config.slurm_conf} has a cluster of that name. If it is"
-            " one of `flurm start`, restore it again with `--config` and its flurm.toml, or an empty file.",
+            f"The backup was restored to {config.state_dir} for `slurmctld`, because its cluster name matches "
+            f"{config.slurm_conf}. If you run this cluster with `flurm start`, restore it again with `--config` and "
+            "its flurm.toml (or an empty file).",
             err=True,
         )
     if manifest.cluster != config.cluster_name:
         click.echo(
-            f"Warning: this is {config.cluster_name}, and {file} is a backup of {manifest.cluster}. If it is the wrong"
-            " one, restore the right one before you start the controller, which would take its jobs into the history.",
+            f"Warning: this cluster is named {config.cluster_name}, but {file} is a backup of {manifest.cluster}. If "
+            "this is the wrong backup, restore the right one before starting the controller, or its jobs will enter "
+            "the accounting history.",
             err=True,
         )
     if running := ", ".join(_others_running(config)):
         click.echo(
-            f"Warning: still running: {running}. Stop each before you start this controller: with their old state they"
-            " go on as a second cluster, and nodes obey both.",
+            f"Warning: other controllers are still running: {running}. Stop them before you start this controller. "
+            "Otherwise they continue as a second cluster with the old state, and nodes accept commands from both.",
             err=True,
         )
     if not as_json:
         click.echo(
-            "Start the controller. Then, for each other one: delete raft, snapshots and blobs in its state directory,"
-            " start it with `raft_bootstrap = false`, and `flurm cluster add` it."
+            "Start this controller. Then, on each other controller, delete raft, snapshots and blobs from the state "
+            "directory, start it with `raft_bootstrap = false`, and add it with `flurm cluster add`."
         )
 
 
@@ -190,11 +220,12 @@ def _history(config: Config) -> Iterator[bytes]:
 
     def bring(*_: object) -> None:
         raise Away(
-            "this controller misses a part of the history: start it, or take the backup on another. Where the others "
-            f"are lost, move {books.directory} away for the backup, and back before you restore that here"
+            "this controller's accounting history is incomplete: start the controller so that it catches up, or take "
+            f"the backup on another controller. If the others are lost, move {books.directory} away during the "
+            "backup, and move it back before you restore here"
         )
 
-    owner = User(str(Path(config.state_dir).stat().st_uid), "the state's owner")
+    owner = User(str(Path(config.state_dir).stat().st_uid), "state directory owner")
     with owner.at_work():
         books = Books(Path(config.state_dir), config.accounting_url)
         books.bring = bring if len(config.all_controllers) > 1 else books.bring
@@ -217,8 +248,10 @@ def _show(facts: dict[str, object], done: str, as_json: bool) -> None:
         click.echo(json.dumps(facts, indent=2))
         return
     click.echo(f"{facts['file']}: {done}")
-    click.echo(f"cluster   {facts['cluster']}, entry {facts['index']} of term {facts['term']}, {facts['created']}")
-    click.echo(f"holds     {facts['jobs']} jobs, {facts['nodes']} nodes, {facts['blobs']} scripts and environments")
+    click.echo(
+        f"cluster   {facts['cluster']}, Raft index {facts['index']}, term {facts['term']}, created {facts['created']}"
+    )
+    click.echo(f"contains  {facts['jobs']} jobs, {facts['nodes']} nodes, {facts['blobs']} scripts and environments")
     click.echo(f"version   {facts['version']}")
     if missing := facts["missing"]:
         assert isinstance(missing, list | tuple)

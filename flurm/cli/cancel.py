@@ -14,5 +14,13 @@ from flurm.cli.main import config_option
 @config_option
 @click.argument("words", metavar="JOB...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
-    """Cancel jobs; takes the options of scancel."""
+    """Cancel jobs.
+
+    This command accepts the options of scancel; see `flurm scancel --help`.
+
+    \b
+    Examples:
+      flurm cancel 12 13
+      flurm cancel --name train
+    """
     return everyday.as_slurms(config_path, "scancel", *words)

@@ -54,7 +54,7 @@ def entry_of(*path: str) -> Entry:
     if path and path[0] in DAEMON_COMMANDS:
         return _of_daemon(path[0])
     command: click.Command = group
-    summary = group.get_short_help_str(200).removeprefix("FLURM, ")
+    summary = group.get_short_help_str(200).removeprefix("FLURM is ")
     for name in path:
         summary = _below(command)[name]
         assert isinstance(command, click.Group)
@@ -64,7 +64,12 @@ def entry_of(*path: str) -> Entry:
     choices = [word for each in parameters if isinstance(each, click.Argument) for word in _choices(each)]
     below = _below(command) | ({} if path else _of_slurms())
     options = tuple(_option(each, context) for each in parameters if isinstance(each, click.Option) and not each.hidden)
-    options += () if path else (_CONFIG._replace(help="As if it stood behind the command."),)
+    if not path:
+        options += (_CONFIG._replace(help="Configuration file. It may be given before or after the command name."),)
+    elif PASSES_TO.get(path[0]) == "sbatch":
+        from flurm.cli.everyday import JOB_OPTIONS
+
+        options += tuple(Option(tuple(re.findall(r"-[\w-]+", names)), names, text, True) for names, text in JOB_OPTIONS)
     text = inspect.cleandoc(command.help or "")
     return Entry(path, summary, text, "COMMAND" if below else " ".join(operands), options, below, tuple(choices))
 
@@ -77,7 +82,8 @@ def _below(command: click.Command) -> dict[str, str]:
 
 def _of_slurms() -> dict[str, str]:
     return {name: slurms.ABOUT[name].summary for name in CLIENT_COMMANDS} | {
-        name: f"Run in the place of Slurm's {name}, with its command line and signals." for name in DAEMON_COMMANDS
+        name: f"Run a drop-in replacement for Slurm's {name}, with the same options and signals."
+        for name in DAEMON_COMMANDS
     }
 
 
@@ -103,7 +109,7 @@ def _of_client(name: str) -> Entry:
     ]
     options.append(_CONFIG)
     about = slurms.ABOUT[name]
-    text = f"{about.summary} Options and output are those of Slurm's {name}, whose manual says what each means."
+    text = f"{about.summary} The options and output match Slurm's {name}; see its man page for details."
     return Entry((name,), about.summary, text, about.operands, tuple(options), {})
 
 

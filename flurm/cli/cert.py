@@ -23,38 +23,74 @@ from flurm.tls.making import DAY_S, Description
 CA_DAYS, DAYS, SOON_DAYS = 3650, 825, 30
 
 days_option = click.option(
-    "--days", type=click.IntRange(1, 36500), default=DAYS, show_default=True, help="How long it is valid."
+    "--days",
+    type=click.IntRange(1, 36500),
+    default=DAYS,
+    show_default=True,
+    help="Validity period of the certificate, in days.",
 )
-force_option = click.option("--force", is_flag=True, help="Overwrite what exists.")
-cluster_option = click.option("--cluster", help="Name of the cluster; default: cluster_name of the configuration.")
-ca_option = click.option("--ca", "ca", type=DIRECTORY, required=True, help="Directory of the authority.")
+force_option = click.option("--force", is_flag=True, help="Overwrite existing certificates and keys.")
+cluster_option = click.option("--cluster", help="Cluster name (default: cluster_name from the configuration).")
+ca_option = click.option(
+    "--ca", "ca", type=DIRECTORY, required=True, help="Directory of the certificate authority (CA)."
+)
 
 
 @click.group(name="cert")
 def command() -> None:
-    """Make, renew and show the certificates of a cluster's controllers."""
+    """Manage the TLS certificates that controllers use to authenticate each other.
+
+    \b
+    Example:
+      flurm cert bootstrap tls ctl1 ctl2 ctl3
+    """
 
 
 @command.command("ca")
 @config_option
 @cluster_option
-@click.option("--days", type=click.IntRange(1, 36500), default=CA_DAYS, show_default=True, help="How long it is valid.")
+@click.option(
+    "--days",
+    type=click.IntRange(1, 36500),
+    default=CA_DAYS,
+    show_default=True,
+    help="Validity period of the certificate, in days.",
+)
 @force_option
 @click.argument("directory", type=DIRECTORY)
 def make_ca(config_path: Path | None, cluster: str | None, days: int, force: bool, directory: Path) -> None:
-    """Make the cluster's certificate authority in DIRECTORY. Keep ca.key to yourself: it makes controllers."""
+    """Create the cluster's certificate authority (CA) in DIRECTORY.
+
+    Keep ca.key secret: anyone who has it can issue controller certificates.
+
+    \b
+    Example:
+      flurm cert ca tls
+    """
     _make_authority(directory, cluster or read_config(config_path).cluster_name, days, force)
 
 
 @command.command("issue")
 @ca_option
-@click.option("--out", type=DIRECTORY, help="Where to; default: a directory NAME below the authority's.")
-@click.option("--host", "hosts", multiple=True, help="A host name or address to stand in it, for other programs.")
+@click.option("--out", type=DIRECTORY, help="Output directory (default: the subdirectory NAME of the CA directory).")
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    help="Host name or address to add as a subject alternative name, for other TLS clients. May be repeated.",
+)
 @days_option
 @force_option
 @click.argument("name")
 def issue(ca: Path, out: Path | None, hosts: tuple[str, ...], days: int, force: bool, name: str) -> None:
-    """Issue a certificate for controller NAME, as it is called in `controllers`, or host:port where it has no name."""
+    """Issue a certificate for the controller NAME.
+
+    NAME is the controller's name in the `controllers` setting, or its host:port if it has no name there.
+
+    \b
+    Example:
+      flurm cert issue --ca tls ctl4
+    """
     _issue(_authority(ca), name, hosts, days, out or ca / name, force)
 
 
@@ -64,9 +100,14 @@ def issue(ca: Path, out: Path | None, hosts: tuple[str, ...], days: int, force: 
 @days_option
 @click.argument("directory", type=DIRECTORY, required=False)
 def renew(config_path: Path | None, ca: Path, days: int, directory: Path | None) -> None:
-    """Issue the certificate in DIRECTORY anew, for the same controller and hosts, with a new key.
+    """Renew the controller certificate in DIRECTORY, with a new private key.
 
-    Without DIRECTORY, the one that the configuration names. Running controllers take the new one for new connections.
+    DIRECTORY defaults to the location of this controller's certificate. A running controller uses the renewed
+    certificate for new connections without a restart.
+
+    \b
+    Example:
+      flurm cert renew --ca tls
     """
     place = directory or Path(read_config(config_path).raft_certificate).parent
     authority = _authority(ca)
@@ -77,8 +118,8 @@ def renew(config_path: Path | None, ca: Path, days: int, directory: Path | None)
         if (place / CA).exists():  # it stays: while the authority is changed it holds two
             if authority.certificate not in read_certificates(place / CA):
                 raise ValueError(
-                    f"{place / CA} does not believe the authority in {ca}, and the other controllers would refuse "
-                    "this one: name their authority, or change it with `flurm cert issue --force`"
+                    f"{place / CA} does not contain the CA in {ca}, so the other controllers would reject the new "
+                    "certificate. Pass their CA with --ca, or switch CAs with `flurm cert issue --force`"
                 )
             del files[CA]
         tls.write(place, tls.Bundle(files), force=True)
@@ -92,9 +133,14 @@ def renew(config_path: Path | None, ca: Path, days: int, directory: Path | None)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path), required=False)
 def show(config_path: Path | None, as_json: bool, file: Path | None) -> None:
-    """Show whose the certificate in FILE is and how long it is valid; without FILE, the controller's own.
+    """Show the subject and validity period of a certificate.
 
-    Exit status 1 where it is not valid now.
+    FILE defaults to this controller's certificate. The exit status is 1 if the certificate has expired or is not valid
+    yet.
+
+    \b
+    Example:
+      flurm cert show tls/ca.pem
     """
     path = file or Path(read_config(config_path).raft_certificate)
     said = _describe(path)
@@ -110,29 +156,34 @@ def show(config_path: Path | None, as_json: bool, file: Path | None) -> None:
 @config_option
 @cluster_option
 @days_option
-@click.option("--force", is_flag=True, help="Begin anew: the authority is replaced too, and its key is gone.")
+@click.option("--force", is_flag=True, help="Create a new CA and overwrite the certificates. The old CA key is lost.")
 @click.argument("directory", type=DIRECTORY)
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
 def bootstrap(
     config_path: Path | None, cluster: str | None, days: int, force: bool, directory: Path, names: tuple[str, ...]
 ) -> None:
-    """Make authority and certificates of a small cluster at once: one directory below DIRECTORY for each controller.
+    """Create a certificate authority and a certificate for each controller.
 
-    Copy DIRECTORY/NAME to <state_dir>/tls of controller NAME, and keep DIRECTORY/ca.key in a safe place. An authority
-    that is there already is used, so that the command can be repeated for further controllers.
+    Copy DIRECTORY/NAME to STATE_DIR/tls on the controller NAME, and keep DIRECTORY/ca.key secret. An existing
+    certificate authority in DIRECTORY is reused, so you can repeat the command for new controllers.
+
+    \b
+    Example:
+      flurm cert bootstrap tls ctl1 ctl2 ctl3
     """
     for name in names:
         _check_name(name)
         if not force and (directory / name / CERTIFICATE).exists():
             raise click.ClickException(
-                f"{directory / name / CERTIFICATE} exists already: leave {name} out, or replace that one with "
-                f"`flurm cert issue --force --ca {directory} {name}`. Here --force would make a new authority"
+                f"{directory / name / CERTIFICATE} exists already: omit {name}, or replace only that certificate with "
+                f"`flurm cert issue --force --ca {directory} {name}`. With bootstrap, --force would also replace the "
+                "CA"
             )
     if force or not (directory / CA).exists():
         _make_authority(directory, cluster or read_config(config_path).cluster_name, CA_DAYS, force)
     authority = _authority(directory)
     if cluster is not None and not tls.is_same_cluster(authority.cluster, cluster):
-        raise click.ClickException(f"{directory / CA} is the authority of {authority.cluster}, not of {cluster}")
+        raise click.ClickException(f"{directory / CA} is the CA of cluster {authority.cluster}, not of {cluster}")
     for name in dict.fromkeys(names):
         _issue(authority, name, (), days, directory / name, force)
 
@@ -141,7 +192,9 @@ def _make_authority(directory: Path, cluster: str, days: int, force: bool) -> No
     issued = tls.new_authority(cluster, now_s=time.time(), days=days)
     _write(directory, tls.Bundle.of_authority(issued), force)
     _show(directory / CA)
-    click.echo(f"  keep {directory / CA_KEY} safe: whoever has it can make controllers of cluster {cluster}")
+    click.echo(
+        f"  keep {directory / CA_KEY} secret: anyone who has it can issue controller certificates for cluster {cluster}"
+    )
 
 
 def _check_name(name: str) -> None:
@@ -154,7 +207,7 @@ def _issue(authority: tls.Authority, name: str, hosts: tuple[str, ...], days: in
     try:
         issued = tls.issue(authority, name, hosts, now_s=time.time(), days=days)
     except ValueError as error:
-        raise click.ClickException(f"no certificate for {name}: {error}") from error
+        raise click.ClickException(f"cannot issue a certificate for {name}: {error}") from error
     _write(place, tls.Bundle.of_controller(authority, issued), force)
     _show(place / CERTIFICATE)
     click.echo(f"  copy {CA}, {CERTIFICATE} and {KEY} from {place} to <state_dir>/tls of {name}")
@@ -186,9 +239,9 @@ def _describe(path: Path) -> Description:
 def _show(path: Path) -> None:
     said = _describe(path)
     whose = {
-        "authority": f"authority of cluster {said.cluster}",
+        "authority": f"certificate authority of cluster {said.cluster}",
         "controller": f"controller {said.name} of cluster {said.cluster}",
-    }.get(said.kind, "not one of FLURM's")
+    }.get(said.kind, "not a FLURM certificate")
     hosts = f", hosts {', '.join(said.hosts)}" if said.hosts else ""
     click.echo(f"{path}: {whose}{hosts}")
     click.echo(f"  valid from {_date(said.from_s)} until {_date(said.until_s)} UTC")
@@ -199,7 +252,11 @@ def _show(path: Path) -> None:
 def _warn(path: Path, said: Description) -> None:
     """What does not hold any more, or not for long."""
     left_s = said.until_s - time.time()
-    again = "make a new authority" if said.kind == "authority" else f"`flurm cert renew --ca DIR {path.parent}`"
+    again = (
+        "create a new CA with `flurm cert ca`"
+        if said.kind == "authority"
+        else f"renew it with `flurm cert renew --ca DIR {path.parent}`"
+    )
     if said.from_s > time.time():
         click.echo(f"warning: {path} is not valid yet: is the clock right?", err=True)
     elif left_s <= 0:

@@ -33,34 +33,50 @@ from flurm.config.slurmdbd import SLURMDBD_CONF, WITHOUT_EFFECT, load_slurmdbd_c
 from flurm.node.cards.conf import faults_in
 from flurm.node.companions import read_by_nodes
 
-_NO_START = "until that is mended no controller starts here"
-_STARTS, _REFUSED = "FLURM starts on it", "FLURM does not start on it"
+_NO_START = "the controller cannot start on this host until this is fixed"
+_STARTS, _REFUSED = "FLURM can start with this file", "FLURM cannot start with this file"
 _Verdict = tuple[list[ConfigError], list[str], list[Finding], str]
 """What is wrong, what is odd, what is not acted on, and what starts."""
 
 
-@click.command("check-config", help=__doc__)
+@click.command("check-config")
 @click.argument("file", type=click.Path(dir_okay=False), default=lambda: str(slurm_conf_path(None)))
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def command(file: str, as_json: bool) -> None:
-    """Check the slurm.conf FILE."""
+    """Validate a slurm.conf and list the settings that behave differently under FLURM.
+
+    Related files in the same directory, such as gres.conf, are checked too. Each error is reported with its file, line
+    and key. The last line says whether FLURM can start. The exit status is 1 if there are errors.
+
+    FILE defaults to $SLURM_CONF, then /etc/slurm/slurm.conf. A file named slurmdbd.conf is checked as the configuration
+    of flurmdbd.
+
+    \b
+    Example:
+      flurm check-config /etc/slurm/slurm.conf
+    """
     if not file:
-        raise click.UsageError("FILE is empty: name a slurm.conf")
+        raise click.UsageError("FILE is empty; specify the path of a slurm.conf")
     if file.endswith(".toml"):
-        raise click.UsageError(f"this checks a slurm.conf; for a flurm.toml there is `flurm doctor --config {file}`")
+        raise click.UsageError(
+            f"this command checks a slurm.conf; to check a flurm.toml, run `flurm doctor --config {file}`"
+        )
     if (path := Path(file)).name in {each.file for each in COMPANIONS}:
         raise click.UsageError(
-            f"it is checked with its slurm.conf: `flurm check-config {path.with_name('slurm.conf')}`"
+            "this file is checked together with its slurm.conf: run `flurm check-config "
+            f"{path.with_name('slurm.conf')}`"
         )
     if os.access(path, os.F_OK) and not path.is_file():
-        raise click.UsageError(f"{file} is no regular file: save it, beside the files that go with it")
+        raise click.UsageError(
+            f"{file} is not a regular file; save it in the directory that holds the other Slurm configuration files"
+        )
     check = _of_slurmdbd_conf if path.name == SLURMDBD_CONF.file else _of_slurm_conf
     errors, warnings, found, outcome = check(file)
     if as_json:
         click.echo(json.dumps(_as_json(errors, warnings, found), indent=2))
     else:
         _print(errors, warnings, found)
-        click.echo(f"{file}: {outcome}{'; mend what is wrong' if errors else ''}.")
+        click.echo(f"{file}: {outcome}{'; fix the errors above' if errors else ''}.")
     sys.exit(1 if errors else 0)
 
 
@@ -91,21 +107,24 @@ def _of_slurm_conf(file: str) -> _Verdict:
         errors += [each for each in beside.faults if str(each) not in map(str, errors)]
         warnings += beside.warnings
         if beside.path.endswith(GRES_CONF.file):
-            warnings += [f"{each}; flurmd does not start on it" for each in faults_in(beside)]
+            warnings += [f"{each}; flurmd cannot start with this error" for each in faults_in(beside)]
     warnings = [each for each in dict.fromkeys(warnings) if each not in map(str, errors)]
     return errors, warnings, findings(conf, companions), outcome
 
 
 def _outcome(config: Config, faulty: list[Grammar], warnings: list[str]) -> str:
     """What starts where a controller has taken all that it reads, and these files beside slurm.conf have mistakes."""
-    once = " once its scripts can be loaded" if any(each.endswith(_NO_START) for each in warnings) else ""
+    once = " once the configured scripts can be loaded" if any(each.endswith(_NO_START) for each in warnings) else ""
     of_nodes = [each for each in faulty if each in read_by_nodes(config)]
     if of_nodes == [OCI_CONF]:
-        return f"{_STARTS}{once}, but takes no reconfiguration and runs no container"
+        return f"{_STARTS}{once}, but will refuse to reconfigure or run containers"
     if of_nodes:
-        return f"a controller starts on it{once}, but takes no reconfiguration, and no node daemon starts"
+        return (
+            f"the controller can start with this file{once}, but will refuse to reconfigure, and node daemons cannot "
+            "start"
+        )
     if faulty:
-        return f"{_STARTS}{once}, and does not read {' or '.join(each.file for each in faulty)}"
+        return f"{_STARTS}{once}, and does not use {' or '.join(each.file for each in faulty)}"
     return f"{_STARTS}{once}"
 
 
@@ -146,13 +165,13 @@ def _as_json(errors: list[ConfigError], warnings: list[str], found: list) -> dic
 
 def _print(errors: list[ConfigError], warnings: list[str], found: list) -> None:
     sections = (
-        ("wrong", errors),
-        ("odd", warnings),
-        ("differs under FLURM", [each for each in found if each.state is State.DIFFERS]),
-        ("without meaning under FLURM", [each for each in found if each.state is State.ACCEPTED]),
+        ("Errors", errors),
+        ("Warnings", warnings),
+        ("Settings that behave differently under FLURM", [each for each in found if each.state is State.DIFFERS]),
+        ("Settings that have no effect under FLURM", [each for each in found if each.state is State.ACCEPTED]),
     )
     for title, rows in sections:
         if rows:
-            click.echo(f"{len(rows)} {title}:")
+            click.echo(f"{title} ({len(rows)}):")
             for each in rows:
                 click.echo(f"  {each}")

@@ -14,15 +14,25 @@ from flurm.config.nearby import others_slurm_conf
 
 @click.command(name="client-config")
 @config_option
-@click.option("--slurmd", "for_slurmd", is_flag=True, help="For Slurm's node daemon instead of clients.")
+@click.option(
+    "--slurmd",
+    "for_slurmd",
+    is_flag=True,
+    help="Print the configuration for Slurm's slurmd instead of its client commands.",
+)
 def command(config_path: Path | None, for_slurmd: bool) -> None:
-    """Print the slurm.conf for Slurm's own clients.
+    """Print a slurm.conf with which Slurm's client commands can reach this cluster.
 
-    Example: flurm client-config > slurm.conf; SLURM_CONF=$PWD/slurm.conf sbatch --wrap hostname
+    \b
+    Examples:
+      flurm client-config > slurm.conf
+      SLURM_CONF=$PWD/slurm.conf sbatch --wrap hostname
     """
     config = read_config(config_path)
     if sites := others_slurm_conf(config):
         click.echo(
-            f"flurm: this is for the cluster that `flurm start` would make here, not for that of {sites}", err=True
+            "flurm: this output describes the cluster that `flurm start` would create here, not the cluster in "
+            f"{sites}",
+            err=True,
         )
     click.echo(render_slurm_conf(config, for_client=not for_slurmd), nl=False)

@@ -16,20 +16,32 @@ ADD_S = 100.0
 
 def _named(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
     if name == "":
-        raise click.BadParameter("expected the name of a controller, found an empty word")
+        raise click.BadParameter("expected the name of a controller, found an empty string")
     return name
 
 
 @click.group(name="cluster")
 def command() -> None:
-    """Look at the controllers of this cluster, and change them."""
+    """Manage the controllers and their Raft leadership.
+
+    Run this command on a controller host as root or as the controller's user.
+
+    \b
+    Example:
+      flurm cluster status
+    """
 
 
 @command.command()
 @config_option
 @json_option
 def status(config_path: Path | None, as_json: bool) -> None:
-    """Show the members, who leads, and how far each one is."""
+    """Show the controllers, the leader and the replication progress.
+
+    \b
+    Example:
+      flurm cluster status
+    """
     show_result(read_config(config_path), "consensus.cluster_status()", as_json, show=_shown)
 
 
@@ -38,7 +50,15 @@ def status(config_path: Path | None, as_json: bool) -> None:
 @click.argument("name", callback=_named)
 @click.argument("address")
 def add(config_path: Path | None, name: str, address: str) -> None:
-    """Take in the controller NAME, which listens for its peers at ADDRESS (host:port)."""
+    """Add the running controller NAME to the cluster.
+
+    ADDRESS is the new controller's host and raft_port. The new controller copies the Raft log and then becomes a voting
+    member.
+
+    \b
+    Example:
+      flurm cluster add ctl4 ctl4.example.org:6816
+    """
     show_result(read_config(config_path), f"consensus.add_member({name!r}, {address!r})", False, timeout_s=ADD_S)
 
 
@@ -46,7 +66,12 @@ def add(config_path: Path | None, name: str, address: str) -> None:
 @config_option
 @click.argument("name", callback=_named)
 def remove(config_path: Path | None, name: str) -> None:
-    """Let the controller NAME go."""
+    """Remove the controller NAME from the cluster.
+
+    \b
+    Example:
+      flurm cluster remove ctl4
+    """
     show_result(read_config(config_path), f"consensus.remove_member({name!r})", False, timeout_s=CHANGE_S)
 
 
@@ -54,7 +79,14 @@ def remove(config_path: Path | None, name: str) -> None:
 @config_option
 @click.argument("name", required=False, callback=_named)
 def transfer_leadership(config_path: Path | None, name: str | None) -> None:
-    """Have the controller NAME lead, or whoever is best fit to."""
+    """Transfer leadership to another controller.
+
+    Without NAME, the leader chooses its successor.
+
+    \b
+    Example:
+      flurm cluster transfer-leadership ctl2
+    """
     source = f"consensus.transfer_leadership({name!r})" if name else "consensus.transfer_leadership()"
     show_result(read_config(config_path), source, False, timeout_s=CHANGE_S)
 
@@ -62,15 +94,20 @@ def transfer_leadership(config_path: Path | None, name: str | None) -> None:
 @command.command("force-election")
 @config_option
 def force_election(config_path: Path | None) -> None:
-    """Have this controller stand for election now, whoever leads."""
+    """Make this controller start a leader election, even if there is a leader.
+
+    \b
+    Example:
+      flurm cluster force-election
+    """
     show_result(read_config(config_path), "consensus.force_election()", False, timeout_s=CHANGE_S)
 
 
 def _shown(status: dict[str, Any]) -> str:
-    leads = "nobody leads" if status["leader"] == "none" else f"{status['leader']} leads"
+    leads = "there is no leader" if status["leader"] == "none" else f"{status['leader']} is the leader"
     lines = [
-        f"{leads} in term {status['term']}, as {status['asked']} sees it; "
-        f"{status['commit_index']} entries, machine version {status['machine_version']}",
+        f"{leads} in term {status['term']} (reported by {status['asked']}); commit index {status['commit_index']}, "
+        f"state machine version {status['machine_version']}",
         columns(status["members"]),
     ]
     return "\n".join(lines + [f"{key}: {status[key]}" for key in ("warning", "note") if key in status])

@@ -51,7 +51,7 @@ class _Directory(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if value == "":
-            self.fail("expected a directory, found an empty word", param, ctx)
+            self.fail("expected a directory, found an empty string", param, ctx)
         return super().convert(value, param, ctx)
 
 
@@ -66,13 +66,13 @@ def read_config(path: Path | None, *, to_start: bool = False) -> Config:
         raise click.ClickException(config_error_text(error, path)) from error
     if to_start and (sites := of_slurmctld(config)) is not None:
         raise click.ClickException(
-            f"the state in {config.state_dir} is that of {sites.cluster_name}, whose nodes and controllers stand in "
-            f"{sites.slurm_conf}: start it with `slurmctld`, or name that file as slurm_conf in {config.source}"
+            f"the state in {config.state_dir} belongs to cluster {sites.cluster_name}, which is configured in "
+            f"{sites.slurm_conf}: start it with `slurmctld`, or set slurm_conf to that file in {config.source}"
         )
     if to_start and path is None and (sites := passed_over(config)) is not None:
         raise click.ClickException(
-            f"this host has the state of {sites.cluster_name}, the cluster of {sites.slurm_conf}: start it with "
-            "`slurmctld`. Another cluster beside it takes a flurm.toml, named by --config"
+            f"this host has the state of {sites.cluster_name}, the cluster configured in {sites.slurm_conf}: start it "
+            "with `slurmctld`. To run a second cluster on this host, pass its flurm.toml with --config"
         )
     return config
 
@@ -80,7 +80,10 @@ def read_config(path: Path | None, *, to_start: bool = False) -> Config:
 def config_error_text(error: ConfigError, path: Path | None) -> str:
     """What is wrong with the configuration at `path`, which may be that it is of the other kind."""
     if path is not None and "not TOML" in error.expected and is_slurm_conf(path):
-        return f'{path} is a slurm.conf; this command takes a flurm.toml, with slurm_conf = "{path}" below [flurm]'
+        return (
+            f'{path} is a slurm.conf; this command takes a flurm.toml. Create one with slurm_conf = "{path}" in its '
+            "[flurm] table"
+        )
     return str(error)
 
 
@@ -90,8 +93,9 @@ def refuse_root_on_slurm_users_state(config: Config) -> None:
         owner = pwd.getpwuid((Path(config.state_dir) / "raft").stat().st_uid)
         if os.geteuid() == 0 != owner.pw_uid and config.slurm_user in (owner.pw_name, str(owner.pw_uid)):
             raise click.ClickException(
-                f"the state in {config.state_dir} belongs to {owner.pw_name}, who could not read what root adds to it: "
-                f"start the controller as {owner.pw_name}, or as it was started before (`systemctl start flurm`)"
+                f"the state in {config.state_dir} belongs to {owner.pw_name}, who could not read files that root "
+                f"creates there: start the controller as {owner.pw_name}, or through its service (`systemctl start "
+                "flurm`)"
             )
 
 
@@ -152,7 +156,8 @@ class _UnixConnection(http.client.HTTPConnection):
             self.sock.connect(str(self._path))
         except PermissionError as error:
             raise NotYours(
-                f"the control socket {self._path} is not yours: be root, or the user that the controller runs as"
+                f"permission denied on the control socket {self._path}: run this command as root or as the "
+                "controller's user"
             ) from error
 
 
@@ -191,7 +196,9 @@ def stream(config: Config, path: str) -> Iterator[str]:
         answer = connection.getresponse()
         if answer.status != 200:
             is_json = "json" in answer.getheader("content-type", "")
-            raise click.ClickException(json.loads(answer.read())["error"] if is_json else "there is no such thing")
+            raise click.ClickException(
+                json.loads(answer.read())["error"] if is_json else "the controller could not find the requested process"
+            )
         while line := answer.readline():
             yield line.decode().rstrip("\n")
     except (OSError, http.client.HTTPException) as error:
@@ -203,40 +210,42 @@ def stream(config: Config, path: str) -> Iterator[str]:
 def _unanswered(config: Config, error: Exception) -> NotRunning:
     """What to say where a request over the control socket had no answer."""
     if isinstance(error, TimeoutError):
-        return NoAnswer(f"the controller on {config.state_dir} runs, and has not answered in time: try again")
+        return NoAnswer(f"the controller on {config.state_dir} is running, but the request timed out; try again")
     if len(os.fsencode(f"{config.state_dir}/{CONTROL_SOCKET}")) > LONGEST_PATH:
         most = LONGEST_PATH - len(CONTROL_SOCKET) - 1
         return NoAnswer(
-            f"state_dir = {config.state_dir}: too long for the socket in it; name one of {most} bytes at most"
+            f"state_dir = {config.state_dir}: the path is too long for the control socket; use at most {most} bytes"
         )
     if not isinstance(error, FileNotFoundError | NotADirectoryError | ConnectionRefusedError):
         why = told(error) if isinstance(error, OSError) else error
-        return NoAnswer(f"the controller on {config.state_dir} gave no answer: {why}")
+        return NoAnswer(f"the request to the controller on {config.state_dir} failed: {why}")
     if pid := _holder_of(config):
         return NoSocket(
-            f"process {pid} has {config.state_dir}, and no socket there: a controller that is starting or ending."
-            f" If that stays, its socket was removed: `kill {pid}`, then `{starter_of(config)}`; running jobs go on"
+            f"process {pid} has locked {config.state_dir} but has no control socket; the controller is probably "
+            f"starting or stopping. If this persists, the socket was deleted: run `kill {pid}`, then "
+            f"`{starter_of(config)}`. Running jobs are not affected"
         )
     if host := started_elsewhere(config):
         return NotRunning(
-            f"the controller on {config.state_dir} was started on {host}, and not stopped: run this there."
-            f" If it has ended, start one with `{starter_of(config)}`"
+            f"the controller on {config.state_dir} was started on {host}; run this command on that host. If the "
+            f"controller is no longer running, start it with `{starter_of(config)}`"
         )
     if _is_roots(config):
         return RunsElsewhere(
-            f"the cluster of this machine is root's ({MACHINE_STATE}): be root for this command; `flurm sbatch`,"
-            f" `squeue`, `sinfo`, `scancel` and `scontrol` serve everybody. None of your own runs ({config.state_dir})"
+            f"this command requires root, because root runs this machine's cluster ({MACHINE_STATE}) and you have no "
+            f"controller of your own ({config.state_dir}). All users can run `flurm status`, `flurm queue` and the "
+            "other job commands"
         )
     if slurm_conf := others_slurm_conf(config):
         return RunsElsewhere(
-            f"no controller is running on {config.state_dir}, and the cluster of {slurm_conf} takes this command on a"
-            " controller's host, from root or SlurmUser; `flurm queue`, `why` and Slurm's commands serve everybody."
-            " After a `flurm start` your jobs would go to a cluster of your own"
+            f"no controller is running on {config.state_dir}. To administer the cluster in {slurm_conf}, run this "
+            "command on a controller host as root or SlurmUser. All users can run `flurm queue` and the other job "
+            "commands. `flurm start` would create a separate personal cluster and send your jobs there"
         )
     is_remote = config.own_address is None and not os.access(f"{config.state_dir}/raft", os.F_OK)
     return (RunsElsewhere if config.controllers and is_remote else NotRunning)(
-        f"no controller is running on {config.state_dir}; start one with `{starter_of(config)}`"
-        " (or give the --config that the running one was started with)"
+        f"no controller is running on {config.state_dir}; start one with `{starter_of(config)}` (or pass the --config "
+        "of a running controller)"
     )
 
 
@@ -287,7 +296,10 @@ def show_result(
         click.echo(answer["printed"], nl=False)
     if error := answer["error"]:
         if not is_typed and error.startswith(("NameError", "AttributeError")):
-            error = f"the controller cannot do this, and may run an older release: see `flurm versions` ({error})"
+            error = (
+                "the controller does not support this command and may run an older release: see `flurm versions` "
+                f"({error})"
+            )
         raise click.ClickException(error)
     if as_json:
         click.echo(json.dumps(answer["value"], indent=2))

@@ -71,7 +71,7 @@ def fetch(servers: str, directory: Path, *, patience_s: float = PATIENCE_S) -> P
             except DaemonError as error:
                 reasons.append(str(error))
         if time.monotonic() > deadline_s:
-            raise DaemonError("no controller serves its configuration: " + "; ".join(reasons))
+            raise DaemonError("cannot fetch the configuration from any controller: " + "; ".join(reasons))
         time.sleep(_POLL_S)
 
 
@@ -85,7 +85,10 @@ def _address(text: str) -> tuple[str, int]:
 
 def _ask(address: tuple[str, int]) -> ConfigResponse:
     """The files, asked for in the newest version that the controller speaks. Raises DaemonError."""
-    where, problem = f"{bracketed(address[0])}:{address[1]}", "it speaks no version that we know"
+    where, problem = (
+        f"{bracketed(address[0])}:{address[1]}",
+        "the controller did not answer in any supported protocol version",
+    )
     request = ConfigRequest(flags=ConfigRequestFlag.SLURMD)
     for signer, version in product(_signers(), _VERSIONS):
         try:
@@ -96,7 +99,7 @@ def _ask(address: tuple[str, int]) -> ConfigResponse:
             raise DaemonError(f"{where}: {error}") from error
         if isinstance(answer.body, ConfigResponse):
             return answer.body
-        problem = f"it answers {answer.body}; has it SlurmctldParameters=enable_configless?"
+        problem = f"the controller replied {answer.body}; check that it has SlurmctldParameters=enable_configless"
     raise DaemonError(f"{where}: {problem}")
 
 
@@ -117,5 +120,5 @@ def _write(answer: ConfigResponse, directory: Path) -> Path:
             content = (each.file_content or "").encode("utf-8", "surrogateescape")
             drafts.put(directory / name, content, 0o755 if each.execute else 0o644)
     if not (directory / "slurm.conf").exists():
-        raise DaemonError("what the controller sent has no slurm.conf in it")
+        raise DaemonError("the configuration files sent by the controller do not include slurm.conf")
     return directory / "slurm.conf"

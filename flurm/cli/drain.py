@@ -12,7 +12,17 @@ from flurm.cli.main import config_option
 
 @click.command(name="drain")
 @config_option
-@click.option("--reason", default="drained", show_default=True, help="Why; `flurm status` shows it.")
+@click.option(
+    "--reason", default="drained", show_default=True, help="Reason for draining the cluster, shown by `flurm status`."
+)
 def command(config_path: Path | None, reason: str) -> None:
-    """Take no new jobs; those that wait or run go on. `flurm resume` ends it."""
+    """Stop accepting new jobs on the whole cluster.
+
+    Jobs that are already pending or running are not affected. Undo this with `flurm resume`. To drain a single node,
+    use `flurm scontrol update`.
+
+    \b
+    Example:
+      flurm drain --reason "storage maintenance"
+    """
     show_result(read_config(config_path), f"drain({reason!r})", False)

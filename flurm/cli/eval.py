@@ -14,17 +14,24 @@ from flurm.cli.main import config_option
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option(
-    "--timeout", "timeout_s", type=SECONDS, default=10.0, show_default=True, help="Seconds after which it is stopped."
+    "--timeout",
+    "timeout_s",
+    type=SECONDS,
+    default=10.0,
+    show_default=True,
+    help="Interrupt the evaluation after this many seconds.",
 )
 @click.argument("expression")
 def command(config_path: Path | None, as_json: bool, timeout_s: float, expression: str) -> None:
-    """Evaluate EXPRESSION in the running controller and print its value.
+    """Evaluate a Python expression in the running controller and print the result.
+
+    Run this command on a controller host as root or as the controller's user. The expression `help()` lists the
+    available functions. Erlang-style calls are accepted too. The exit status is 1 if the evaluation fails.
 
     \b
-    flurm eval 'status()'
-    flurm eval 'scheduler.debug_job(12)'
-    flurm eval 'flurm_node_manager:available_resources().'
-
-    `flurm eval 'help()'` lists what can be called. Exit status 1 where it fails.
+    Examples:
+      flurm eval 'status()'
+      flurm eval 'scheduler.debug_job(12)'
+      flurm eval 'flurm_node_manager:available_resources().'
     """
     show_result(read_config(config_path), expression, as_json, timeout_s=timeout_s, is_typed=True)

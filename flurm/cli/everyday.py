@@ -23,10 +23,45 @@ from flurm.client.sbatch.directives import parts_of
 from flurm.client.sbatch.request import Script
 from protocol.messages import JobDescription
 
-__all__ = ["PASSES_ON", "as_slurms", "cluster", "config_among", "described", "say", "submitted", "wants_parsable"]
+__all__ = [
+    "JOB_OPTIONS",
+    "PASSES_ON",
+    "JobCommand",
+    "as_slurms",
+    "cluster",
+    "config_among",
+    "described",
+    "say",
+    "submitted",
+    "wants_parsable",
+]
 
 PASSES_ON = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 """For commands that take the options of one of Slurm's."""
+JOB_OPTIONS = (
+    ("-c, --cpus N", "Number of CPUs per task."),
+    ("--mem SIZE", "Memory per node, e.g. 500M or 4G."),
+    ("-G, --gpus N", "Number of GPUs."),
+    (
+        "-t, --time TIME",
+        "Time limit after which the job is killed, e.g. 30m, 2h, 1d or 2:00:00. The default is set by the partition, "
+        "and is 60 minutes in FLURM's default configuration.",
+    ),
+    ("-p, --partition NAME", "Partition to run the job in."),
+    ("-J, --job-name NAME", "Name of the job."),
+    ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
+)
+"""Help for the most common job options. They are parsed with sbatch's other options, not by click."""
+
+
+class JobCommand(click.Command):
+    """A command that submits a job."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the common job options before the command's own."""
+        with formatter.section("Job options"):
+            formatter.write_dl(JOB_OPTIONS)
+        super().format_options(ctx, formatter)
 
 
 def as_slurms(config_path: Path | None, name: str, *words: str) -> int:
@@ -74,7 +109,9 @@ def described(words: Sequence[str], controller: Controller, *, may_be_array: boo
     """A batch job: options, then its command. A command of one word is a line for the shell."""
     given, command = _parsed(words)
     if "wait" in dict(given):  # else it would be short for --wait-all-nodes, and take the command for its value
-        raise click.UsageError("--wait is for `flurm sbatch`; `flurm run` and `flurm wait` wait for a job")
+        raise click.UsageError(
+            "--wait is only supported by `flurm sbatch`; use `flurm run` or `flurm wait` to wait for a job"
+        )
     given = [
         (name, slurm_duration(value) if value and name in ("time", "time_min") else value)
         for name, value in given
@@ -89,7 +126,10 @@ def described(words: Sequence[str], controller: Controller, *, may_be_array: boo
     script = _batch_script(command) if is_script else submitting.script_of(command, is_line=len(command) == 1)
     job = submitting.described(script, given, submit_line, controller)
     if job.array_inx and not may_be_array:
-        raise click.UsageError("an array has no single output: use `flurm submit`, then `flurm wait` and `flurm logs`")
+        raise click.UsageError(
+            "`flurm run` cannot stream the output of a job array: use `flurm submit`, then `flurm wait` and `flurm "
+            "logs`"
+        )
     if not is_script and (path := submitting.unheeded_lines(command)):
         name = path.removeprefix("./")
         words = (
@@ -99,7 +139,7 @@ def described(words: Sequence[str], controller: Controller, *, may_be_array: boo
         )
         say(f"the #SBATCH lines of {path} are ignored when it runs as a command; use `flurm {shlex.join(words)}`")
     if command[1:] and " " in command[0] and not os.path.exists(command[0]):  # noqa: PTH110 it may be too long
-        say(f"{command[0]!r} is taken for a program's name, since words follow it: options go before it")
+        say(f"{command[0]!r} is treated as a single program name because arguments follow it; job options go before it")
     return job
 
 

@@ -35,31 +35,55 @@ class _Command(click.Command):
 @click.command(cls=_Command, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("-f", "--config", "config_path", type=click.Path(dir_okay=False), help="Configuration file (flurm.toml).")
 @click.option("-D", "--foreground", is_flag=True, help="Stay in the foreground and log to standard error.")
-@click.option("-N", "--node-name", help="Name of this node (default: the host's).")
-@click.option("--controller", "controllers", multiple=True, metavar="HOST:PORT", help="A controller; may be repeated.")
+@click.option("-N", "--node-name", help="Name of this node (default: the host name).")
+@click.option(
+    "--controller", "controllers", multiple=True, metavar="HOST:PORT", help="Address of a controller. May be repeated."
+)
 @click.option("--port", type=click.IntRange(1, 65535), help="Port to listen on (default: 6818).")
 @click.option("--bind", default="", metavar="ADDRESS", help="Address to listen on (default: all).")
-@click.option("--spool-dir", type=click.Path(file_okay=False), help="Where this node keeps its jobs.")
-@click.option("--munge-key", type=click.Path(dir_okay=False), help="The cluster's MUNGE key.")
-@click.option("--cpus", type=click.IntRange(1), help="CPUs to register instead of this machine's.")
-@click.option("--memory", type=click.IntRange(1), metavar="MIB", help="Memory to register, in MiB.")
-@click.option("--log-file", type=click.Path(dir_okay=False), help="Log to this file.")
-@click.option("--log-level", type=click.Choice(_LEVELS), help="What to log (default: info).")
-@click.option("-Z", "--dynamic", is_flag=True, help="Join as a node that no configuration names.")
 @click.option(
-    "--token", metavar="TOKEN|FILE", help="Join with a token: it gets the key, names controllers, implies -Z."
+    "--spool-dir", type=click.Path(file_okay=False), help="Directory for the scripts and state of this node's jobs."
 )
-@click.option("--conf", default="", metavar="LINE", help="What a dynamic node is, e.g. 'Feature=x Weight=7'.")
-@click.option("--replace", is_flag=True, help="Stop a flurmd that serves the same spool and take over its jobs.")
+@click.option("--munge-key", type=click.Path(dir_okay=False), help="Path of the cluster's MUNGE key.")
+@click.option("--cpus", type=click.IntRange(1), help="Number of CPUs to register (default: detected).")
+@click.option("--memory", type=click.IntRange(1), metavar="MIB", help="Memory to register, in MiB (default: detected).")
+@click.option("--log-file", type=click.Path(dir_okay=False), help="Log to this file.")
+@click.option("--log-level", type=click.Choice(_LEVELS), help="Minimum level of log messages (default: info).")
+@click.option(
+    "-Z",
+    "--dynamic",
+    is_flag=True,
+    help="Register as a dynamic node, which needs no entry in the cluster's configuration.",
+)
+@click.option(
+    "--token",
+    metavar="TOKEN|FILE",
+    help="Join with a token from `flurm nodes token create`, which provides the controller addresses and access "
+    "to the cluster key. Implies -Z.",
+)
+@click.option(
+    "--conf",
+    default="",
+    metavar="LINE",
+    help="Definition of a dynamic node in slurm.conf syntax, e.g. 'Feature=x Weight=7'.",
+)
+@click.option(
+    "--replace", is_flag=True, help="Stop the flurmd that uses the same spool directory and take over its jobs."
+)
 def main(
     config_path: str | None, foreground: bool, bind: str, log_file: str | None, replace: bool,
     dynamic: bool, conf: str, token: str | None,
     **given: Any,
 ) -> None:  # fmt: skip
-    """Serve this host as a node of a FLURM or Slurm cluster.
+    """Run this host as a compute node of a FLURM or Slurm cluster.
 
-    SIGTERM stops the daemon and leaves its jobs running; the next flurmd with the same spool takes them up again.
-    SIGHUP has it read its configuration again, SIGUSR2 open a log anew that was moved away.
+    SIGTERM stops the daemon and leaves its jobs running; the next flurmd that uses the same spool directory takes them
+    over. SIGHUP reloads the configuration. SIGUSR2 reopens the log file after log rotation.
+
+    \b
+    Examples:
+      flurmd --config /etc/flurm/flurm.toml
+      flurmd --token token.txt --conf 'Feature=cloud'
     """
     speak_utf8()
     hear_signals()
@@ -108,7 +132,7 @@ def _check_node_line(conf: str, is_dynamic: bool) -> None:
     from flurm.config.dynamic_node import dynamic_node
 
     if conf and not is_dynamic:
-        raise click.UsageError("--conf says what a dynamic node is: it needs -Z or --token")
+        raise click.UsageError("--conf defines a dynamic node, so it needs -Z or --token")
     try:
         dynamic_node(conf)
     except ConfigError as error:

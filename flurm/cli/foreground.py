@@ -28,13 +28,19 @@ log = structlog.get_logger(__name__)
 @click.command(name="foreground")
 @config_option
 @click.option(
-    "--log-level", type=click.Choice(NAMES, case_sensitive=False), help="Overrides log_level of the configuration."
+    "--log-level",
+    type=click.Choice(NAMES, case_sensitive=False),
+    help="Minimum level of log messages (default: log_level from the configuration).",
 )
 def command(config_path: Path | None, log_level: str | None) -> None:
-    """Run the controller in this terminal.
+    """Run the controller in the foreground.
 
-    SIGTERM and SIGINT end it, SIGHUP reads the configuration again, SIGUSR2 opens a log anew that was moved away.
-    Running jobs go on when it ends.
+    SIGTERM and SIGINT stop the controller; running jobs continue. SIGHUP reloads the configuration. SIGUSR2 reopens the
+    log file after log rotation.
+
+    \b
+    Example:
+      flurm foreground --log-level debug
     """
     keep_files_from_others()
     started = told_to_systemd() if os.environ.get("NOTIFY_SOCKET") else stay
@@ -55,7 +61,11 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     hide_tables()
     named = config_path or find_file()
     if machine := machine_as_before(config):
-        log.info("the node keeps its name until a start without jobs on it", node=machine.hostname)
+        log.info(
+            "host name changed; the local node keeps its old name until the controller starts with no jobs on that "
+            "node",
+            node=machine.hostname,
+        )
         config = load(named, machine=machine)
     file = ConfigFile(named)
     application = Application(config, named, read_config=lambda: file.load(machine=machine))
@@ -66,7 +76,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     mark.close()
     name, address = config.cluster_name, serving.address_of(application)
     if awaited := serving.announce(application, state_dir=config.state_dir):
-        said = f"FLURM is up on {address}, and waits for cluster {name}: {awaited}"
+        said = f"FLURM is up on {address} but is not serving cluster {name} yet; it needs {awaited}"
     else:
         said = f"FLURM serves cluster {name} on {address}"
     with contextlib.suppress(OSError):  # a full disk under the log is no reason to end

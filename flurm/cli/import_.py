@@ -43,32 +43,42 @@ from protocol.errors import ProtocolError
 from protocol.versions import name as version_name
 
 NEVER_TOLD = (
-    "--signal, --no-kill, --cpu-bind, --mem-bind, --acctg-freq, --wait-all-nodes, --distribution, --open-mode where it "
-    "is not in the script, --overcommit where tasks are no more than CPUs, what SPANK plugins asked for, and that an "
-    "operator has set something beyond a limit"
+    "--signal, --no-kill, --cpu-bind, --mem-bind, --acctg-freq, --wait-all-nodes, --distribution, --open-mode (unless "
+    "set in the script), --overcommit (unless tasks outnumber CPUs), SPANK plugin options, and limit overrides by an "
+    "operator"
 )
 """What no answer of slurmctld says of a job, only its file `job_state`; what is not known counts as not given."""
-_ENDED_IN_VAIN = "\nslurmctld has ended, and nothing is imported: start it again, it goes on where it was."
+_ENDED_IN_VAIN = (
+    "\nslurmctld was shut down, but nothing was imported. Start slurmctld again; it resumes from its own state."
+)
 
 
-@click.command("import", help="Take a running slurmctld's jobs, node states and changes over into a fresh state.")
-@click.option("--from", "source", metavar="HOST[:PORT]", help="The slurmctld to ask.")
+@click.command("import")
+@click.option("--from", "source", metavar="HOST[:PORT]", help="Address of the running slurmctld to import from.")
 @click.option(
     "--accounting", metavar="URL", envvar="FLURM_IMPORT_ACCOUNTING", show_envvar=True,
-    help="Instead: read slurmdbd's database, mariadb://USER:PASSWORD@HOST/NAME, into flurmdbd's.",
+    help="Import slurmdbd's database (`mariadb://USER:PASSWORD@HOST/NAME`) into flurmdbd's, instead of " "jobs.",
 )  # fmt: skip
-@click.option("-f", "slurm_conf", metavar="FILE", help="slurm.conf; default $SLURM_CONF or /etc/slurm/slurm.conf.")
+@click.option(
+    "-f", "slurm_conf", metavar="FILE", help="Path of slurm.conf (default: $SLURM_CONF or /etc/slurm/slurm.conf)."
+)
 @click.option(
     "--state", "state_dir", type=DIRECTORY,
-    help="Directory of the new state; default StateSaveLocation/flurm.",
+    help="State directory to create (default: StateSaveLocation/flurm).",
 )  # fmt: skip
 @click.option(
     "--spool", "spool_dir", type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="slurmctld's own StateSaveLocation, for the environments of jobs; default that of slurm.conf.",
+    help="slurmctld's state directory, which holds the job environments (default: StateSaveLocation).",
 )  # fmt: skip
-@click.option("--shutdown", is_flag=True, help="End that slurmctld right after its last answer; nodes and jobs go on.")
-@click.option("--force", is_flag=True, help="Move a state that is there aside, to replaced-<time> in its directory.")
-@click.option("--dry-run", is_flag=True, help="Ask and tell, and write nothing.")
+@click.option(
+    "--shutdown",
+    is_flag=True,
+    help="Shut down slurmctld as soon as its state has been read. Node daemons and jobs keep running.",
+)
+@click.option(
+    "--force", is_flag=True, help="Replace existing FLURM state. It is moved to `replaced-TIME` in the state directory."
+)
+@click.option("--dry-run", is_flag=True, help="Report what would be imported without writing anything.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def command(
     source: str | None,
@@ -81,7 +91,16 @@ def command(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Ask, translate, write, and say what came of it."""
+    """Import jobs or accounting data from Slurm.
+
+    With --from, the command reads the jobs, node states and runtime changes of a running slurmctld and writes a new
+    FLURM state directory. With --accounting, it copies slurmdbd's database. Run it as root or SlurmUser.
+
+    \b
+    Examples:
+      flurm import --from ctl1 --dry-run
+      flurm import --from ctl1 --shutdown
+    """
     if source and click.get_current_context().get_parameter_source("accounting") is ParameterSource.ENVIRONMENT:
         accounting = None  # it is still there from the move of the accounts
     if accounting and not (source or state_dir or spool_dir or shutdown or force):
@@ -90,9 +109,11 @@ def command(
         import_accounting.run(accounting, slurm_conf, dry_run=dry_run, as_json=as_json)
         return
     if accounting or source is None:
-        raise click.UsageError("give --from, or else --accounting with no more than -f, --dry-run and --json")
+        raise click.UsageError(
+            "specify either --from or --accounting; --accounting can only be combined with -f, --dry-run and --json"
+        )
     if shutdown and dry_run:
-        raise click.UsageError("--dry-run ends nothing: leave --shutdown out")
+        raise click.UsageError("--dry-run cannot be combined with --shutdown")
     with _in_words():
         config = load_drop_in(slurm_conf_path(slurm_conf), "SlurmctldDebug")
         check_texts(config)
@@ -107,7 +128,7 @@ def command(
         asking = Asking(_address(source, config), own_signer(config))
         kept_in = spool_dir or _own_spool(config)
         if (unreported := asking.unreported()) and shutdown:
-            raise CannotImport(f"{backlog(unreported)}. To go without them, leave --shutdown out")
+            raise CannotImport(f"{backlog(unreported)}. To import without these accounting records, omit --shutdown")
         ids = of_the_accounts(config, asking.signer)
         answers = msgspec.structs.replace(asking.all(kept_in), unreported=unreported, **ids)
         _check_cluster(answers, config, source)
@@ -129,8 +150,9 @@ def command(
             click.echo(_what_next(dry_run, shutdown, directory, len(config.controllers)))
         if directory.resolve() != Path(config.state_dir).resolve():
             click.echo(
-                f"Warning: FLURM's slurmctld looks in {config.state_dir}, and kills the jobs that it lacks. Before its "
-                f'start, put state_dir = "{directory}" below [flurm] in {config.source or STANDARD_FILES[0]}.',
+                f"Warning: FLURM's slurmctld reads its state from {config.state_dir} and kills running jobs that are "
+                f'not recorded there. Before starting it, set state_dir = "{directory}" in the [flurm] table of '
+                f"{config.source or STANDARD_FILES[0]}.",
                 err=True,
             )
 
@@ -150,7 +172,8 @@ def _check_user(config: Config) -> None:
     slurm_uid = users.uid_of(config.slurm_user)
     if os.geteuid() not in (0, slurm_uid):
         raise CannotImport(
-            f"only root and SlurmUser ({config.slurm_user}) are told everything: run this as one of them"
+            f"only root and SlurmUser ({config.slurm_user}) can read slurmctld's full state: run the import as one of "
+            "them"
         )
 
 
@@ -158,7 +181,7 @@ def _address(source: str, config: Config) -> tuple[str, int]:
     """Where to ask; a controller that slurm.conf names is where slurm.conf says."""
     host, _, port = source.rpartition(":") if ":" in source and not source.endswith("]") else (source, "", "")
     if port and not (port.isdecimal() and 0 < int(port) < 1 << 16):
-        raise click.UsageError(f"--from {source}: expected HOST or HOST:PORT, the port a number up to 65535")
+        raise click.UsageError(f"--from {source}: expected HOST or HOST:PORT, with a port from 1 to 65535")
     host = next((each.host for each in config.controllers if each.name == host), host.strip("[]"))
     return host, int(port) if port else config.slurmctld_port
 
@@ -172,12 +195,13 @@ def _own_spool(config: Config) -> Path | None:
 def _check_cluster(answers: Answers, config: Config, source: str) -> None:
     if answers.cluster_name != config.cluster_name:
         raise CannotImport(
-            f"{source} controls cluster {answers.cluster_name}, and slurm.conf is of cluster {config.cluster_name}"
+            f"{source} controls cluster {answers.cluster_name}, but slurm.conf describes cluster {config.cluster_name}"
         )
     if doubt_about_slurmd(config, answers.version):
         raise CannotImport(
-            f"{config.slurm_conf} has no SelectType, and FLURM's default is not that of Slurm 22.05, so its slurmds "
-            "could run no job: add SelectType=select/linear, which changes nothing for them and needs no restart"
+            f"{config.slurm_conf} has no SelectType, and FLURM's default differs from Slurm 22.05's, so the existing "
+            "slurmd daemons could not run jobs: add SelectType=select/linear. They already use that value and need no "
+            "restart"
         )
 
 
@@ -202,28 +226,39 @@ def _counts(cluster: Cluster) -> dict[str, int]:
 def _show(where: str, answers: Answers, imported: Imported, in_vain: tuple[str, ...], _: Path | None) -> None:
     cluster = imported.cluster
     counts = ", ".join(f"{count} {state}" for state, count in _counts(cluster).items()) or "none"
-    click.echo(f"asked        {where}: slurmctld {answers.release}, protocol {version_name(answers.version)}")
+    click.echo(f"source       {where}: slurmctld {answers.release}, protocol {version_name(answers.version)}")
     click.echo(f"cluster      {answers.cluster_name}, {len(cluster.nodes)} nodes, {len(cluster.partitions)} partitions")
     click.echo(f"jobs         {len(cluster.jobs)}: {counts}")
     click.echo(f"next job id  {cluster.next_job_id}")
-    _section("Changed at run time, and taken over", imported.taken)
-    _section("Comes along, but not as it was", imported.differs)
-    _section("Does not come along", imported.left)
-    _section("In the site's files, and otherwise under FLURM", in_vain)
+    _section("Runtime changes that are imported", imported.taken)
+    _section("Imported with differences", imported.differs)
+    _section("Not imported", imported.left)
+    _section("Settings that behave differently under FLURM", in_vain)
     if imported.told_in_part:
-        click.echo(f"\nNot known of {imported.told_in_part} jobs, and taken for not given: {NEVER_TOLD}.")
+        click.echo(
+            f"\nFor {imported.told_in_part} jobs, these options could not be read and are treated as unset: "
+            f"{NEVER_TOLD}."
+        )
 
 
 def _what_next(dry_run: bool, shutdown: bool, directory: Path, controllers: int) -> str:
     if dry_run:
         return "Nothing was written."
     ended = (
-        "It has ended" if shutdown else "What it does from now on is not in there: end it (scontrol shutdown slurmctld)"
+        "Slurm's slurmctld has been shut down"
+        if shutdown
+        else (
+            "Slurm's slurmctld is still running, and its later changes are not imported: stop it (scontrol shutdown "
+            "slurmctld)"
+        )
     )
-    then = f"Written to {directory}. {ended}; start FLURM's on the same slurm.conf."
+    then = f"Written to {directory}. {ended}. Next, start FLURM's slurmctld with the same slurm.conf."
     if controllers < 2:
         return then
-    return f"{then} It begins as a cluster of one: start each other one with `raft_bootstrap = false`, and add it."
+    return (
+        f"{then} It starts as the only controller: start the others with `raft_bootstrap = false`, and add them with "
+        "`flurm cluster add`."
+    )
 
 
 def _section(title: str, rows: tuple[str, ...] | tuple[Note, ...]) -> None:

@@ -32,5 +32,7 @@ def run(url: str, slurm_conf: str | None, *, dry_run: bool, as_json: bool) -> No
     if as_json:
         click.echo(json.dumps(done._asdict(), indent=2))
         return
-    click.echo(f"{'would take' if dry_run else 'taken'}: " + ", ".join(f"{n} {what}" for what, n in done.taken.items()))
-    click.echo("left: " + (", ".join(f"{count} {what}" for what, count in done.left.items()) or "nothing"))
+    click.echo(
+        f"{'would import' if dry_run else 'imported'}: " + ", ".join(f"{n} {what}" for what, n in done.taken.items())
+    )
+    click.echo("not imported: " + (", ".join(f"{count} {what}" for what, count in done.left.items()) or "nothing"))

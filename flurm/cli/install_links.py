@@ -39,22 +39,37 @@ _PTH = "flurm-links.pth"
 
 
 @click.command("install-links")
-@click.option("--libexec", type=DIRECTORY, help="Where the programs' own files go; default DIR/../libexec/flurm.")
-@click.option("--force", is_flag=True, help="Replace programs of these names that are not ours, such as Slurm's.")
-@click.option("--slurmdbd", is_flag=True, help="And slurmdbd, once its accounts are imported.")
-@click.option("--clients", is_flag=True, help="Instead: sbatch, squeue and the rest, for programs that call them.")
+@click.option(
+    "--libexec", type=DIRECTORY, help="Directory for the daemons' support files (default: DIR/../libexec/flurm)."
+)
+@click.option("--force", is_flag=True, help="Overwrite existing programs that FLURM did not install, such as Slurm's.")
+@click.option("--slurmdbd", is_flag=True, help="Also install slurmdbd. Run `flurm import --accounting` first.")
+@click.option(
+    "--clients", is_flag=True, help="Install sbatch, squeue and the other client commands instead of the daemons."
+)
 @click.argument("directory", metavar="DIR", type=DIRECTORY)
 def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, directory: Path) -> None:
-    """Put slurmctld and slurmd into DIR, such as /usr/local/sbin. Done again after an update of Python or FLURM."""
+    """Install programs named slurmctld and slurmd that run FLURM.
+
+    Existing service units and scripts can then start and find the daemons under Slurm's names. Repeat the command after
+    you upgrade Python or FLURM.
+
+    \b
+    Examples:
+      flurm install-links /usr/local/sbin
+      flurm install-links --clients /usr/local/bin
+    """
     if clients and (slurmdbd or libexec):
-        raise click.UsageError("--slurmdbd and --libexec are for the daemons: leave out --clients, or them")
+        raise click.UsageError("--slurmdbd and --libexec apply to the daemons and cannot be combined with --clients")
     keep_files_from_others()
     directory = directory.absolute()
     libexec = (libexec or directory.parent / "libexec" / "flurm").absolute()
     daemons = {name: module for name, module in DAEMON_COMMANDS.items() if slurmdbd or name != "slurmdbd"}
     for name in CLIENT_COMMANDS if clients else daemons:
         if not force and _is_foreign(directory / name):
-            raise click.ClickException(f"{directory / name} is not ours; take another DIR, or --force to replace it")
+            raise click.ClickException(
+                f"{directory / name} was not installed by FLURM; choose a different DIR, or use --force to replace it"
+            )
     try:
         if clients:
             _write_clients(directory)
@@ -72,9 +87,14 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
 
 def _check_libexec(libexec: Path, directory: Path, force: bool) -> None:
     if (libexec / "bin").resolve() == directory.resolve():
-        raise click.ClickException(f"the programs in {directory} would start themselves: take another --libexec")
+        raise click.ClickException(
+            f"{directory} is also the bin directory of --libexec, so the programs would start themselves; choose a "
+            "different --libexec"
+        )
     if not force and (libexec / "pyvenv.cfg").exists() and not any(libexec.glob(f"lib*/*/site-packages/{_PTH}")):
-        raise click.ClickException(f"{libexec} is another's environment of Python: take another --libexec")
+        raise click.ClickException(
+            f"{libexec} is a Python environment that FLURM did not create; choose a different --libexec"
+        )
 
 
 def _write_clients(directory: Path) -> None:
@@ -149,5 +169,5 @@ def _check(libexec: Path, daemons: dict[str, str]) -> None:
         argv = [str(libexec / "bin" / name), "-P", "-c", f"import {module}"]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=CHECK_TIMEOUT_S, check=False)
         if done.returncode:
-            reason = (done.stderr.strip().splitlines() or ["it says nothing"])[-1]
+            reason = (done.stderr.strip().splitlines() or ["it printed no error message"])[-1]
             raise click.ClickException(f"{argv[0]}, a copy of {sys.executable}, does not run: {reason}")

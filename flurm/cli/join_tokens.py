@@ -12,7 +12,7 @@ from flurm.cli.main import config_option
 from flurm.console.show import text
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_NONE = "There are no tokens that still count: `flurm nodes token create` makes one."
+_NONE = "There are no valid join tokens. Create one with `flurm nodes token create`."
 
 
 class Duration(click.ParamType):
@@ -30,15 +30,33 @@ class Duration(click.ParamType):
 
 @click.group(name="token")
 def command() -> None:
-    """Make, list and revoke tokens with which nodes join (flurmd --token), on the controller that leads."""
+    """Manage the tokens with which new nodes join the cluster.
+
+    Run these commands on the leader. A node uses its token with `flurmd --token`.
+
+    \b
+    Example:
+      flurm nodes token create
+    """
 
 
 @command.command("create")
 @config_option
-@click.option("--ttl", type=Duration(), default="1h", show_default=True, help="How long it counts: 30m, 12h, 7d.")
-@click.option("--uses", type=click.IntRange(1), default=1, show_default=True, help="How many nodes may join with it.")
+@click.option(
+    "--ttl", type=Duration(), default="1h", show_default=True, help="How long the token is valid, e.g. 30m, 12h or 7d."
+)
+@click.option(
+    "--uses", type=click.IntRange(1), default=1, show_default=True, help="Number of nodes that may join with the token."
+)
 def create(config_path: Path | None, ttl: int, uses: int) -> None:
-    """Print a new token. Whoever has it can get the cluster's key: bring it to the node as you would a password."""
+    """Create a join token and print it.
+
+    Treat the token like a password: anyone who has it can obtain the cluster's authentication key.
+
+    \b
+    Example:
+      flurm nodes token create --ttl 12h --uses 10 > token.txt
+    """
     show_result(read_config(config_path), f"join_tokens.create({ttl}, {uses})", False)
 
 
@@ -46,7 +64,12 @@ def create(config_path: Path | None, ttl: int, uses: int) -> None:
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_tokens(config_path: Path | None, as_json: bool) -> None:
-    """List tokens that still count, and who has joined with them."""
+    """List unexpired join tokens and the nodes that used them.
+
+    \b
+    Example:
+      flurm nodes token list
+    """
     show_result(read_config(config_path), "join_tokens.list()", as_json, show=_shown)
 
 
@@ -54,7 +77,15 @@ def list_tokens(config_path: Path | None, as_json: bool) -> None:
 @config_option
 @click.argument("token")
 def revoke(config_path: Path | None, token: str) -> None:
-    """Let nobody join with TOKEN (its id in the list) any more. Nodes that have joined have the key, and stay."""
+    """Revoke a join token.
+
+    TOKEN is the ID shown by `flurm nodes token list`. Nodes that have already joined keep the cluster key and stay in
+    the cluster.
+
+    \b
+    Example:
+      flurm nodes token revoke 3f9a1c0b7d2e4a65
+    """
     show_result(read_config(config_path), f"join_tokens.revoke({token!r})", False)
 
 

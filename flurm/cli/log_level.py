@@ -12,12 +12,22 @@ from flurm.cli.main import config_option
 
 @click.command(name="log-level")
 @config_option
-@click.option("--module", default=None, help="Only for this process or Python module: flurm_consensus, actors.net.")
+@click.option(
+    "--module",
+    default=None,
+    help="Change the level of one internal process or Python module only, e.g. flurm_consensus or actors.net.",
+)
 @click.argument("level", required=False)
 def command(config_path: Path | None, module: str | None, level: str | None) -> None:
-    """Show the levels in force, or log from LEVEL on: debug, info, warning, error, critical.
+    """Show or change the log level of the running controller.
 
-    `--module NAME` without a level takes the module's own level back. A restart goes back to the configuration.
+    LEVEL is debug, info, warning, error or critical. Without arguments, the command shows the current levels. `--module
+    NAME` without LEVEL resets that module to the global level. A restart restores the configured level.
+
+    \b
+    Examples:
+      flurm log-level debug
+      flurm log-level --module flurm_consensus debug
     """
     if module is not None:
         expression = f"log.set_module_level({module!r}, {level!r})"

@@ -32,10 +32,20 @@ from protocol.messages import TokenResponse
 
 @click.command("login")
 @config_option
-@click.option("--minutes", type=click.IntRange(1, 527_040), help="How long the login lasts; default 12 hours.")
-@click.option("--url", envvar="FLURM_URL", help="Where your browser finds the page, if by a tunnel or a proxy.")
+@click.option(
+    "--minutes", type=click.IntRange(1, 527_040), help="Lifetime of the login, in minutes (default: 12 hours)."
+)
+@click.option("--url", envvar="FLURM_URL", help="Base URL of the web UI, if you reach it through a tunnel or proxy.")
 def command(config_path: Path | None, minutes: int | None, url: str | None) -> None:
-    """Print a link that opens the web page in your name, to submit, follow and cancel jobs there."""
+    """Print a link that logs you in to the web UI.
+
+    After you log in, you can submit, follow and cancel jobs in the browser. Keep the link secret: anyone who has it can
+    act as you until it expires.
+
+    \b
+    Example:
+      flurm login --minutes 60
+    """
     with everyday.cluster(config_path) as controller:
         config, seconds = controller.config, 60 * (minutes or 0) or lifespan_s(controller.config)
         page = url or _verified(_page_of(controller) if config.http_port else _page_nearby(config), config)
@@ -46,15 +56,20 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
         except NoToken as error:
             raise click.ClickException(str(error)) from error
         except Refused as error:
-            raise click.ClickException(f"no token: {error}") from error
+            raise click.ClickException(f"cannot get a login token: {error}") from error
     click.echo(f"{page.rstrip('/')}/login#{token}")
     if (granted_s := granted_lifespan_s(token)) < seconds:
         everyday.say(SHORTENED)
-    everyday.say(f"open this in a browser; whoever has it acts in your name for {span(granted_s)}")
+    everyday.say(
+        f"open this link in a browser and keep it secret; anyone who has it can act as you for {span(granted_s)}"
+    )
     host = named_to_others(controller.addresses[0][0], config)
     if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
         port = config.http_port
-        everyday.say(f"the page is served to its own host; from another: ssh -L {port}:localhost:{port} {host}")
+        everyday.say(
+            "the web UI listens only on the controller's localhost; from another host, open a tunnel: ssh -L "
+            f"{port}:localhost:{port} {host}"
+        )
 
 
 def _verified(page: str, config: Config) -> str:
@@ -93,7 +108,7 @@ def _page_nearby(config: Config) -> str:
     """No slurm.conf tells of the page, but a controller that has left one for clients does, on the socket beside it.
     The token goes where that socket says, so it must be of the file's owner. Raises ClickException."""
     if config.source is not None or config.slurm_conf is None:
-        raise click.ClickException("this cluster serves no page: its http_port is 0")
+        raise click.ClickException("the web UI is disabled on this cluster: http_port is 0")
     file = Path(config.slurm_conf).resolve()
     door = file.with_name(USERS_SOCKET)
     with contextlib.suppress(OSError, NotRunning, NotYours):
@@ -103,5 +118,9 @@ def _page_nearby(config: Config) -> str:
                 raise click.ClickException(status["error"])
             if page := page_of(status):
                 return page
-            raise click.ClickException("this cluster serves no page: its http_port is 0, or another program has it")
-    raise click.ClickException(f"{config.slurm_conf} does not say whether there is a page, and where: give --url")
+            raise click.ClickException(
+                "the web UI is unavailable on this cluster: http_port is 0, or another program uses the port"
+            )
+    raise click.ClickException(
+        f"cannot determine the address of the web UI from {config.slurm_conf}; specify it with --url"
+    )

@@ -13,10 +13,19 @@ from flurm.client import following
 
 @click.command("logs")
 @config_option
-@click.option("-f", "--follow", is_flag=True, help="Go on until the job is over.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new output until the job ends.")
 @click.argument("job")
 def command(config_path: Path | None, follow: bool, job: str) -> int:
-    """Show what a batch job has written, from the node that has it; of 12_[3-5], task after task."""
+    """Print the output of a batch job.
+
+    You do not need to know the output file or its node. For a range of array tasks, the outputs are printed one after
+    another.
+
+    \b
+    Examples:
+      flurm logs --follow 12
+      flurm logs '12_[3-5]'
+    """
     with everyday.cluster(config_path) as controller:
         following.show_outputs(job, controller, everyday.say, follows=follow)
     return 0

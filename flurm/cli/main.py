@@ -136,7 +136,16 @@ def _with_whole_lines(command: click.Command) -> click.Command:
 )
 @click.version_option(__version__, prog_name="flurm")
 def group() -> None:
-    """FLURM, a workload manager that Slurm's own programs take for Slurm."""
+    """FLURM is a fault-tolerant, Slurm-compatible workload manager.
+
+    Run `flurm COMMAND --help` for the options of a command.
+
+    \b
+    Examples:
+      flurm start
+      flurm run echo hello
+      flurm submit --time 2h job.sh
+    """
 
 
 config_option = click.option(
@@ -144,7 +153,7 @@ config_option = click.option(
     "config_path",
     type=click.Path(dir_okay=False, path_type=Path),
     envvar="FLURM_CONF",
-    help="Configuration file; default $FLURM_CONF, then /etc/flurm/flurm.toml, then built-in defaults.",
+    help="Configuration file (default: $FLURM_CONF, then /etc/flurm/flurm.toml, then built-in defaults).",
 )
 """The option that every command takes."""
 

@@ -14,17 +14,25 @@ from flurm.cli.catalogue import Entry, entry_of
 from flurm.cli.common import write_whole
 
 _ENVIRONMENT = {
-    "FLURM_CONF": "The flurm.toml to go by, in place of /etc/flurm/flurm.toml.",
-    "SLURM_CONF": "The slurm.conf of the cluster that jobs go to, where no flurm.toml and no cluster of your own is.",
+    "FLURM_CONF": "Path of the configuration file to use instead of /etc/flurm/flurm.toml.",
+    "SLURM_CONF": (
+        "Path of the cluster's slurm.conf. It is used if no flurm.toml selects a cluster and you run no personal "
+        "cluster."
+    ),
 }
 
 
 @click.command(name="man-pages")
 @click.argument("directory", required=False, type=click.Path(file_okay=False, path_type=Path))
 def command(directory: Path | None) -> None:
-    """Write flurm.1, flurm-start.1 and so on into man1 of DIRECTORY.
+    """Install man pages for all commands in DIRECTORY/man1.
 
-    That is ~/.local/share/man, for root /usr/local/share/man: there `man flurm` finds them.
+    DIRECTORY defaults to ~/.local/share/man, or /usr/local/share/man for root.
+
+    \b
+    Examples:
+      flurm man-pages
+      man flurm-submit
     """
     usual = Path("/usr/local/share/man") if os.geteuid() == 0 else Path.home() / ".local/share/man"
     section = (directory or usual) / "man1"
@@ -33,7 +41,7 @@ def command(directory: Path | None) -> None:
     entries = [top, *map(entry_of, top.commands)]
     for entry in entries:
         write_whole(section / f"{_name(entry)}.1", "\n".join(_page(entry)) + "\n")
-    click.echo(f"{len(entries)} pages in {section}")
+    click.echo(f"wrote {len(entries)} man pages to {section}")
 
 
 def _name(entry: Entry) -> str:

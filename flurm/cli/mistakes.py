@@ -16,23 +16,23 @@ __all__ = ["fault_in_words", "tell_of_fault", "with_suggestion"]
 _UNKNOWN = re.compile(r"No such command '(.*?)'\.", re.S)
 _ELSEWHERE = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
 """What other programs call it."""
-_RECONFIGURE = "`flurm scontrol reconfigure` has the configuration read again."
-_DRAIN = "For one node: `flurm scontrol update nodename=NODE state=drain reason=WHY`."
-_RESUME = "For one node: `flurm scontrol update nodename=NODE state=resume`."
+_RECONFIGURE = "To reload the configuration, run `flurm scontrol reconfigure`."
+_DRAIN = "To drain one node, run `flurm scontrol update nodename=NODE state=drain reason=WHY`."
+_RESUME = "To resume one node, run `flurm scontrol update nodename=NODE state=resume`."
 _OTHERWISE = {
     "restore": "`flurm backup restore FILE` restores a backup.",
-    "restart": "`flurm stop`, then `flurm start`; running jobs go on.",
+    "restart": "To restart the controller, run `flurm stop`, then `flurm start`. Running jobs continue.",
     "reconfigure": _RECONFIGURE,
     "reload": _RECONFIGURE,
     "drain": _DRAIN,
     "nodes drain": _DRAIN,
     "resume": _RESUME,
     "nodes resume": _RESUME,
-    "stop": "This one is for the controller; `flurm cancel JOB` ends a job.",
-    "status": "For a job: `flurm show JOB`.",
-    "hold": "For a job: `flurm scontrol hold JOB`.",
-    "release": "For a job: `flurm scontrol release JOB`.",
-    "requeue": "For a job: `flurm scontrol requeue JOB`.",
+    "stop": "`flurm stop` stops the controller. To stop a job, run `flurm cancel JOB`.",
+    "status": "To see the status of a job, run `flurm show JOB`.",
+    "hold": "To hold a job, run `flurm scontrol hold JOB`.",
+    "release": "To release a held job, run `flurm scontrol release JOB`.",
+    "requeue": "To requeue a job, run `flurm scontrol requeue JOB`.",
 }
 """Words that are no command here, or one that does something else than people try with it."""
 _OTHER_OPERANDS = re.compile(r"Got unexpected extra|Missing argument|No such command '\d")
@@ -55,7 +55,7 @@ def with_suggestion(error: click.UsageError, further: Iterable[str]) -> click.Us
     if meant:
         hint = f" Did you mean {' or '.join(f'{each!r}' for each in meant)}?"
     else:
-        hint = f" There are {', '.join(known)}." if context.parent else ""
+        hint = f" Available commands: {', '.join(known)}." if context.parent else ""
     return click.UsageError(unknown[0] + hint, context)
 
 
@@ -72,16 +72,16 @@ def tell_of_fault(error: Exception) -> None:
         ) as file:
             print(f"FLURM {__version__}, Python {sys.version} on {sys.platform}", file=file)
             traceback.print_exception(error, file=file)
-        report = f"Please report it, with {file.name}"
+        report = f"Please report this bug and attach {file.name}"
     except OSError:
         where = traceback.extract_tb(error.__traceback__)[-1]
-        report = f"Please report it: it was in line {where.lineno} of {where.filename}"
+        report = f"Please report this bug; it occurred in line {where.lineno} of {where.filename}"
     click.echo(f"Error: {fault_in_words(str(error), report)}", err=True)
 
 
 def fault_in_words(message: str, report: str) -> str:
     """One line, of what an exception says and how to report it."""
     if message.endswith(NO_THREAD):
-        return "no further thread can be started: raise `ulimit -u` or `ulimit -v`, or the container's limit of pids"
+        return "cannot start a new thread: raise `ulimit -u`, `ulimit -v` or the container's PID limit"
     what = " ".join(message.split())[:300]
-    return f"a fault in FLURM itself{f' ({what})' if what else ''}. {report}"
+    return f"internal error in FLURM{f' ({what})' if what else ''}. {report}"

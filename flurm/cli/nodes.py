@@ -18,14 +18,27 @@ from flurm.node.cards.detect import Machine, detected
 
 @click.group(name="nodes")
 def command() -> None:
-    """Look at nodes."""
+    """List compute nodes, diagnose them and manage join tokens.
+
+    \b
+    Example:
+      flurm nodes list
+    """
 
 
 @command.command("list")
 @config_option
 @json_option
 def list_nodes(config_path: Path | None, as_json: bool) -> None:
-    """List every node: state, CPUs and memory in use, why it is out of service."""
+    """List the nodes with their state and resource usage.
+
+    CPUs and memory are shown as allocated/total. REASON says why a node is down or drained. Ordinary users see the same
+    nodes as in sinfo.
+
+    \b
+    Example:
+      flurm nodes list
+    """
     try:
         show_result(read_config(config_path), "node_manager.list_nodes()", as_json, show=columns)
     except NoControlAccess as denied:
@@ -38,7 +51,14 @@ def list_nodes(config_path: Path | None, as_json: bool) -> None:
 @config_option
 @json_option
 def available_resources(config_path: Path | None, as_json: bool) -> None:
-    """Show what a job outside of reservations could get right now."""
+    """Show the free CPUs, memory and GPUs outside reservations.
+
+    Run this command on a controller host as root or as the controller's user.
+
+    \b
+    Example:
+      flurm nodes available-resources
+    """
     show_result(read_config(config_path), "node_manager.available_resources()", as_json, show=_resources_text)
 
 
@@ -52,16 +72,32 @@ def _resources_text(found: dict[str, Any]) -> str:
 @json_option
 @click.argument("name", metavar="NODE")
 def register_test(config_path: Path | None, as_json: bool, name: str) -> None:
-    """Ask NODE to register, and say where that fails and what to do."""
+    """Diagnose why a node does not register.
+
+    The controller asks the daemon on NODE to register, and reports which step fails. Run this command on a controller
+    host as root or as the controller's user.
+
+    \b
+    Example:
+      flurm nodes register-test node01
+    """
     show_result(read_config(config_path), f"node_manager.register_test({name!r})", as_json, timeout_s=30)
 
 
 @command.command("detect")
 @click.option(
-    "--root", type=click.Path(exists=True, path_type=Path), default="/", help="Where /proc, /sys and /dev are."
+    "--root",
+    type=click.Path(exists=True, path_type=Path),
+    default="/",
+    help="Directory that contains the proc, sys and dev trees used to detect GPUs (default: /).",
 )
 def detect(root: Path) -> None:
-    """Show what this machine has, as the lines that would configure it."""
+    """Print this machine's hardware as slurm.conf and gres.conf lines.
+
+    \b
+    Example:
+      flurm nodes detect
+    """
     it, cards = inventory.hardware(), detected(Machine(inventory.core_cpus(), root))
     shape = f"Sockets={it.sockets} CoresPerSocket={it.cores_per_socket} ThreadsPerCore={it.threads_per_core}"
     line = f"NodeName={it.hostname} CPUs={it.cpus} {shape} RealMemory={it.real_memory_mib}"

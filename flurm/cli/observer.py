@@ -14,11 +14,16 @@ from flurm.extras import lacking
 
 @click.command(name="observer")
 @config_option
-@click.option("--interval", type=SECONDS, default=1.0, show_default=True, help="Seconds between two looks.")
+@click.option("--interval", type=SECONDS, default=1.0, show_default=True, help="Refresh interval, in seconds.")
 def command(config_path: Path | None, interval: float) -> None:
-    """Watch jobs, the tree, single processes, nodes and the load, live.
+    """Monitor jobs, nodes and the controller's internal processes in a terminal UI.
 
-    1 to 5 turn the pages, the arrow keys move, c cancels a job, Enter opens a process, Escape goes back, q leaves.
+    Press 1 to 5 to switch tabs, the arrow keys to select a row, c to cancel a job, Enter to inspect a process, Escape
+    to go back and q to quit. Run this command on a controller host as root or as the controller's user.
+
+    \b
+    Example:
+      flurm observer --interval 2
     """
     try:
         from flurm.observer.application import ObserverApplication
@@ -27,5 +32,7 @@ def command(config_path: Path | None, interval: float) -> None:
     config = read_config(config_path)
     ask(config, "/api/status")
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise click.ClickException("the observer needs a terminal; `flurm squeue` and `flurm tree` print")
+        raise click.ClickException(
+            "the observer needs a terminal; use `flurm squeue` or `flurm tree` for plain text output"
+        )
     ObserverApplication(config, interval).run()

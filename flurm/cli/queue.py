@@ -12,7 +12,15 @@ from flurm.cli.main import config_option
 
 @click.command("queue", context_settings=everyday.PASSES_ON)
 @config_option
-@click.argument("words", metavar="[OPTIONS OF SQUEUE]", nargs=-1, type=click.UNPROCESSED)
+@click.argument("words", metavar="[SQUEUE OPTIONS]", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
-    """List the jobs that wait or run."""
+    """List pending and running jobs.
+
+    This command accepts the options of squeue; see `flurm squeue --help`.
+
+    \b
+    Examples:
+      flurm queue
+      flurm queue --me --states PENDING
+    """
     return everyday.as_slurms(config_path, "squeue", *words)

@@ -17,16 +17,34 @@ DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 @click.group(name="release")
 def command() -> None:
-    """Make and compare releases."""
+    """Prepare and compare code releases for `flurm upgrade`.
+
+    \b
+    Example:
+      flurm release make --version 1.2.0 /opt/flurm/1.2.0
+    """
 
 
 @command.command("make")
-@click.option("--version", "version", required=True, help="The release's version.")
-@click.option("--name", default="flurm", show_default=True, help="The release's name.")
-@click.option("--package", "packages", multiple=True, help="A package that belongs to it; default: FLURM's own.")
+@click.option("--version", "version", required=True, help="Version to record in the release manifest.")
+@click.option("--name", default="flurm", show_default=True, help="Name to record in the release manifest.")
+@click.option(
+    "--package",
+    "packages",
+    multiple=True,
+    help="Python package to include in the release. May be repeated (default: FLURM's packages).",
+)
 @click.argument("directory", type=DIRECTORY)
 def make_release(version: str, name: str, packages: tuple[str, ...], directory: Path) -> None:
-    """Write the manifest of the packages in DIRECTORY (a checkout, or `pip install --target DIRECTORY`)."""
+    """Turn a directory of FLURM code into a release.
+
+    The command writes the manifest release.toml. DIRECTORY is a source checkout or the result of `pip install --target
+    DIRECTORY`.
+
+    \b
+    Example:
+      flurm release make --version 1.2.0 /opt/flurm/1.2.0
+    """
     nested = nesting.is_nested(directory)
     if nested and "flurm" in packages:
         packages = tuple(each for each in packages if each not in nesting.BESIDE)
@@ -41,9 +59,13 @@ def make_release(version: str, name: str, packages: tuple[str, ...], directory: 
 @click.argument("old", type=DIRECTORY)
 @click.argument("new", type=DIRECTORY)
 def diff(old: Path, new: Path) -> None:
-    """Print the instructions that lead from release OLD to release NEW.
+    """Print the upgrade steps from release OLD to release NEW.
 
-    Put them into NEW/relup.toml to change them: `flurm upgrade` then follows that file.
+    To customize the steps, save the output as NEW/relup.toml and edit it. `flurm upgrade` then follows that file.
+
+    \b
+    Example:
+      flurm release diff /opt/flurm/1.1.0 /opt/flurm/1.2.0
     """
     try:
         with tempfile.TemporaryDirectory() as place:

@@ -14,5 +14,13 @@ from flurm.cli.main import config_option
 @config_option
 @click.argument("module")
 def command(config_path: Path | None, module: str) -> None:
-    """Load MODULE (actors.job_manager, a scheduler plugin's) anew from its file while everything goes on."""
+    """Reload one Python module in the running controller.
+
+    MODULE is a module of FLURM or of a scheduler plugin. The controller reloads it if its source file has changed, and
+    prints the path of that file. To reload the configuration instead, run `flurm scontrol reconfigure`.
+
+    \b
+    Example:
+      flurm reload actors.job_manager
+    """
     show_result(read_config(config_path), f"releases.reload({module!r})", False, timeout_s=60)

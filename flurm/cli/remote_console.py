@@ -22,18 +22,24 @@ HISTORY_LINES = 2000
 
 @click.command(name="remote_console")
 @config_option
-@click.option("--timeout", "timeout_s", default=30.0, show_default=True, help="Seconds after which a line is stopped.")
+@click.option(
+    "--timeout", "timeout_s", default=30.0, show_default=True, help="Interrupt each statement after this many seconds."
+)
 def command(config_path: Path | None, timeout_s: float) -> None:
     """Open a Python prompt in the running controller.
 
-    help() lists what can be called, Tab completes names, `_` is the last value; exit, or Ctrl-D, leaves. The
-    controller goes on whatever is typed: every line has a time limit, and only its own user can connect.
+    Type help() to list the available functions, and exit or Ctrl-D to quit. Tab completes names, and `_` holds the last
+    result. Run this command on a controller host as root or as the controller's user.
+
+    \b
+    Example:
+      flurm remote_console
     """
     config = read_config(config_path)
     session = uuid.uuid4().hex
     banner = evaluate(config, "status()", session=session)
     click.echo(banner["text"] or banner["error"] or "")
-    click.echo("help() lists what can be called; exit leaves.")
+    click.echo("Type help() to list the available functions, or exit to quit.")
     with _line_editing(config, session):
         _converse(config, session, timeout_s)
 

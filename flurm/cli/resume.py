@@ -13,5 +13,10 @@ from flurm.cli.main import config_option
 @click.command(name="resume")
 @config_option
 def command(config_path: Path | None) -> None:
-    """Take new jobs again after `flurm drain`."""
+    """Accept new jobs again after `flurm drain`.
+
+    \b
+    Example:
+      flurm resume
+    """
     show_result(read_config(config_path), "resume()", False)

@@ -80,14 +80,14 @@ class Rolling:
             raise RollingFailed(f"nothing was changed: {error}") from error
         if len(set(found.values())) > 1:
             each = "; ".join(f"{name}: {said}" for name, said in found.items())
-            raise RollingFailed(f"nothing was changed: this is not the same release everywhere: {each}")
+            raise RollingFailed(f"nothing was changed: the release files differ between controllers: {each}")
         version = next(iter(found.values())).rpartition(" (")[0]
         self._leave_alone(status, version)
         if len(self._there) == len(found):
-            raise RollingFailed(f"nothing was changed: release {version} runs already")
+            raise RollingFailed(f"nothing was changed: release {version} is already running")
         for name, said in found.items():
             if name not in self._there:
-                self._say(f"{name} could go to release {said}")
+                self._say(f"{name} can be upgraded to release {said}")
 
     def upgrade(self, where: str) -> None:
         """Go to a release on every member. Raises RollingFailed; then those that had changed over are back."""
@@ -110,7 +110,7 @@ class Rolling:
         self._target = version
         self._there = [row["member"] for row in status["members"] if row["release"] == version]
         for name in self._there:
-            self._say(f"{name} runs release {version} already")
+            self._say(f"{name} already runs release {version}")
 
     def _through(self, what: str, where: str) -> None:
         try:
@@ -121,10 +121,10 @@ class Rolling:
         except MemberFailed as error:
             raise RollingFailed(self._give_up(what, str(error))) from error
         except KeyboardInterrupt:
-            back = ", or go back with `flurm upgrade --cluster --rollback`" * (what in BACK)
+            back = ", or roll back with `flurm upgrade --cluster --rollback`" * (what in BACK)
             self._say(
-                "interrupted: the controllers may run different releases now, see `flurm cluster status`. "
-                f"Give the command again{back}"
+                "interrupted: the controllers may run different releases now; see `flurm cluster status`. Repeat the "
+                f"command{back}"
             )
             raise
 
@@ -141,7 +141,7 @@ class Rolling:
                     self._unanswered.add(member)
                     raise
                 self._sleep(POLL_S)
-            self._say(f"{member}: release {version} runs")
+            self._say(f"{member}: release {version} is running")
 
     def _release_of(self, member: str) -> str:
         """Return the release that a member reports, or "?" if it cannot be reached."""
@@ -163,7 +163,7 @@ class Rolling:
         if followers:
             return followers[0]
         if over:
-            self._say(f"{leader} leads: leadership goes to {over[0]}")
+            self._say(f"transferring leadership from {leader} to {over[0]}")
             self._say(self._cluster.transfer(over[0]))
         return left[0]
 
@@ -174,10 +174,13 @@ class Rolling:
         deadline_s = self._now_s() + CATCH_UP_S
         while (applied := _row(status, member).get("applied", 0)) < index or status["leader"] == "none":
             if self._now_s() > deadline_s:
-                raise MemberFailed(f"{member} has applied entry {applied} after {CATCH_UP_S:g} s, expected {index}")
+                raise MemberFailed(
+                    f"{member} did not catch up with the Raft log: it has applied entry {applied} after "
+                    f"{CATCH_UP_S:g} s, expected {index}"
+                )
             self._sleep(POLL_S)
             status = self._cluster.status()
-        self._say(f"{member}: has caught up (entry {index})")
+        self._say(f"{member}: has caught up with the Raft log (entry {index})")
 
     def _await_switch(self) -> None:
         deadline_s = self._now_s() + SWITCH_S
@@ -187,14 +190,19 @@ class Rolling:
             if status["machine_version"] >= able or self._now_s() > deadline_s:
                 break
             self._sleep(POLL_S)
-        self._say(f"state machine: version {status['machine_version']} is in force")
+        self._say(f"state machine: version {status['machine_version']} is active")
         if status["machine_version"] < able:
-            self._say(f"all can do version {able}: it comes into force when every member is heard by the leader")
+            self._say(
+                f"all controllers support state machine version {able}; it becomes active once the leader has heard "
+                "from all of them"
+            )
 
     def _give_up(self, what: str, why: str) -> str:
         self._say(f"failed: {why}")
         if what not in BACK:
-            return f"{why}; back on the release before: {', '.join(self._done) or 'none'}; see `flurm cluster status`"
+            return (
+                f"{why}; controllers rolled back so far: {', '.join(self._done) or 'none'}; see `flurm cluster status`"
+            )
         problems = []
         not_confirmed = [name for name in self._initial if name not in self._done]
         for member in (*not_confirmed, *reversed(self._done)):
@@ -211,8 +219,8 @@ class Rolling:
                 f"{why}; the rollback is incomplete: {', '.join(problems)}. Check `flurm cluster status`, then repeat "
                 "the upgrade or run `flurm upgrade --cluster --rollback`"
             )
-        others = f" but {', '.join(self._there)}" if self._there else ""
-        return f"{why}; all controllers that answer{others} run the release before"
+        others = f" except {', '.join(self._there)}" if self._there else ""
+        return f"{why}; all reachable controllers{others} run the previous release"
 
 
 def _way_back(runs: dict[str, str], before: dict[str, str]) -> str:
@@ -223,15 +231,15 @@ def _way_back(runs: dict[str, str], before: dict[str, str]) -> str:
     }
     if not lacking:
         raise RollingFailed(
-            "nothing was changed: no controller has a release before its own to go back to; a restart forgets it. "
-            "Install the release that is to run, and restart them one by one"
+            "nothing was changed: no controller has a previous release to roll back to (a restart discards it). "
+            "Install the release that you want, and restart the controllers one at a time"
         )
     version = min(lacking, key=lambda each: len(lacking[each]))
     if lacking[version]:
         each = ", ".join(f"{name} (runs {runs[name]})" for name in lacking[version])
         raise RollingFailed(
-            f"nothing was changed: {each} cannot go back to release {version}; a restart forgets the release before. "
-            f"Install {version} there and restart it, then give this command again"
+            f"nothing was changed: {each} cannot roll back to release {version}, because a restart discards the "
+            f"previous release. Install {version} on that controller, restart it, and repeat this command"
         )
     return version
 

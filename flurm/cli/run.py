@@ -17,14 +17,22 @@ from flurm.streams import INTERRUPTED
 from protocol.constants import JobState
 
 
-@click.command("run", context_settings=everyday.PASSES_ON)
+@click.command("run", cls=everyday.JobCommand, context_settings=everyday.PASSES_ON)
 @config_option
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
-    """Submit COMMAND, show its output as it comes, and end with its exit status. Ctrl-C cancels it.
+    """Run COMMAND as a batch job, stream its output and exit with its exit status.
 
-    Takes --cpus, --mem, and sbatch's other options about a job. The job outlives this terminal, and reads nothing
-    from it or from a pipe: give it --input FILE, or use `flurm srun`.
+    COMMAND is a program with arguments, a quoted shell command line or a batch script, as for `flurm submit`. Put
+    options before COMMAND. The other job options of sbatch are accepted too.
+
+    Ctrl-C cancels the job, but closing the terminal does not. The job cannot read from the terminal or a pipe; use
+    --input FILE or `flurm srun` for that.
+
+    \b
+    Examples:
+      flurm run hostname
+      flurm run --gpus 1 --time 2h python train.py
     """
     with everyday.cluster(everyday.config_among(words, config_path)) as controller:
         coming = everyday.described(words, controller, may_be_array=False)
@@ -43,7 +51,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
                 raise
             return INTERRUPTED
         except OSError:
-            everyday.say(f"job {name} is left to itself: `flurm logs {name}` shows its output")
+            everyday.say(f"stopped following job {name}, which was not cancelled; `flurm logs {name}` shows its output")
             raise
     if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
         everyday.say(f"job {following.summary(job)}")
@@ -60,6 +68,6 @@ def _cancel(name: str, controller: Controller) -> None:
         following.kill(name, controller)
     except Refused as error:
         if error.passes:  # else it is over already
-            everyday.say(f"job {name} may go on, try `flurm cancel {name}`: {error}")
+            everyday.say(f"job {name} could not be cancelled and may still run; try `flurm cancel {name}`: {error}")
     finally:
         signal.signal(signal.SIGINT, before)

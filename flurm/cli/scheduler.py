@@ -13,14 +13,26 @@ from flurm.cli.main import config_option
 
 @click.group(name="scheduler")
 def command() -> None:
-    """Look at the scheduler."""
+    """Show scheduler statistics, run a scheduling cycle or explain a pending job.
+
+    Run this command on a controller host as root or as the controller's user.
+
+    \b
+    Example:
+      flurm scheduler status
+    """
 
 
 @command.command()
 @config_option
 @json_option
 def status(config_path: Path | None, as_json: bool) -> None:
-    """Show the plugin in use and the figures of its cycles."""
+    """Show the active scheduler plugin and its cycle statistics.
+
+    \b
+    Example:
+      flurm scheduler status
+    """
     show_result(read_config(config_path), "scheduler.status()", as_json, show=_status_text)
 
 
@@ -45,7 +57,14 @@ def _status_text(found: dict[str, Any]) -> str:
 @config_option
 @json_option
 def run_cycle(config_path: Path | None, as_json: bool) -> None:
-    """Plan now, whether anything changed or not."""
+    """Run a scheduling cycle now.
+
+    Run this command on the leader.
+
+    \b
+    Example:
+      flurm scheduler run-cycle
+    """
     show_result(read_config(config_path), "scheduler.run_cycle()", as_json, timeout_s=40)
 
 
@@ -54,5 +73,12 @@ def run_cycle(config_path: Path | None, as_json: bool) -> None:
 @json_option
 @click.argument("job")
 def debug_job(config_path: Path | None, as_json: bool, job: str) -> None:
-    """Tell why JOB (12, 12_3, 12+1) waits, from the data that decides it."""
+    """Explain why a job of any user is pending.
+
+    JOB is a job ID (12), an array task (12_3) or a component of a heterogeneous job (12+1).
+
+    \b
+    Example:
+      flurm scheduler debug-job 12
+    """
     show_result(read_config(config_path), f"scheduler.debug_job({job!r})", as_json)

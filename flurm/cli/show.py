@@ -19,13 +19,18 @@ from flurm.client.struck_out import NO_RECORD
 @config_option
 @click.argument("job")
 def command(config_path: Path | None, job: str) -> int:
-    """Show all that is known of a job."""
+    """Show the details of a job, in the format of `scontrol show job`.
+
+    \b
+    Example:
+      flurm show 12
+    """
     if "[" not in job:
         return everyday.as_slurms(config_path, "scontrol", "show", "job", job)
     with everyday.cluster(config_path) as controller:  # scontrol takes no 12_[3-5], as the queue names tasks that wait
         found = [each for each in following.records_of(job, controller) if each.job_id != NO_RECORD]
     if not found:
-        raise click.ClickException(f"job {job} was cancelled while it waited, and has no record")
+        raise click.ClickException(f"job {job} was cancelled while pending, so no details were recorded")
     for each in sorted(found, key=tasks_of):
         click.echo(job_text(each, time.time(), one_line=False, details=False, threads={}), nl=False)
     return 0

@@ -25,33 +25,59 @@ RUNS_PER_PROCESS = 50
 
 
 @click.command(name="simulate")
-@click.option("--seed", default=1, show_default=True, help="The first seed.")
+@click.option("--seed", default=1, show_default=True, help="Random seed of the first simulation run.")
 @click.option(
-    "--seeds", type=click.IntRange(1), default=1, show_default=True, help="How many seeds, one after the other."
+    "--seeds",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="Number of simulation runs, with consecutive seeds.",
 )
 @click.option(
     "--minutes",
     type=click.FloatRange(0, MOST_MINUTES),
     default=5.0,
     show_default=True,
-    help="Simulated time with faults.",
+    help="Simulated minutes of fault injection in each run.",
 )
-@click.option("--controllers", type=click.Choice(["3", "5"]), default="3", show_default=True)
+@click.option(
+    "--controllers",
+    type=click.Choice(["3", "5"]),
+    default="3",
+    show_default=True,
+    help="Number of simulated controllers.",
+)
 @click.option(
     "--plan",
     "plan_path",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Faults from this file instead.",
+    help="Replay the fault plan in this file instead of generating one from a seed.",
 )
-@click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes to run seeds in.")
-@click.option("--trace", type=click.Path(path_type=Path), help="Write each run's jobs into this directory.")
-@click.option("--trail", is_flag=True, help="Print what was logged in a run that fails.")
+@click.option(
+    "--jobs",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="Number of simulation runs to execute in parallel.",
+)
+@click.option(
+    "--trace",
+    type=click.Path(path_type=Path),
+    help="Write the job events of each run to this directory, for `python -m specs.job_traces`.",
+)
+@click.option("--trail", is_flag=True, help="Print the log of each failed run.")
 @click.option(
     "--workload",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Instead: replay these jobs (Standard Workload Format, or what sacct prints) on the cluster of --config.",
+    help="Replay this job trace (Standard Workload Format or sacct output) on the configured cluster instead of "
+    "injecting faults.",
 )
-@click.option("--shares", default="", metavar="NAME=N,...", help="Of the workload's users and accounts; else 1 each.")
+@click.option(
+    "--shares",
+    default="",
+    metavar="NAME=N,...",
+    help="Fair-share weights of the workload's users and accounts (default: 1 each).",
+)
 @config_option
 def command(
     seed: int,
@@ -66,16 +92,26 @@ def command(
     shares: str,
     config_path: Path | None,
 ) -> None:
-    """Run controllers, nodes and clients through faults and check what must hold. A run that fails is shown with its
-    seed and with the fewest faults that make it fail; `--plan` with those repeats it. What `--trace` writes is what
-    `python -m specs.job_traces` checks."""
+    """Simulate a cluster under faults, or replay a workload.
+
+    By default, the command runs simulated controllers, nodes and clients, injects random faults and checks the
+    cluster's invariants. For a failed run it prints the seed and a reduced fault plan, which --plan replays.
+
+    With --workload, the command shows how a configuration would schedule a recorded set of jobs. Neither mode affects a
+    running cluster.
+
+    \b
+    Examples:
+      flurm simulate --seeds 10
+      flurm simulate --workload jobs.swf --config slurm.conf
+    """
     if workload is not None:
         from flurm.cli.workload import replay
 
         replay(workload, config_path, shares)
         return
     if math.isnan(minutes):
-        raise click.UsageError("--minutes: nan is no time")
+        raise click.UsageError("--minutes: expected a number, found nan")
     if find_spec("greenlet") is None:
         raise click.ClickException(lacking("the simulation", "sim"))
     _fix_hashes()
@@ -96,7 +132,9 @@ def _plan_in(path: Path) -> Any:
     try:
         return plans.Plan.decode(path.read_bytes())
     except msgspec.DecodeError as error:
-        raise click.ClickException(f"{path} is no plan, as a run that fails prints it: {error}") from error
+        raise click.ClickException(
+            f"{path} is not a valid fault plan (a failed simulation run prints one): {error}"
+        ) from error
 
 
 def _fix_hashes() -> None:
@@ -155,5 +193,8 @@ def _show_shrunk(report: Any) -> None:
     from flurm.simulation.tree.world import run
 
     smaller = plans.shrunk(report.plan, lambda plan: run(plan).failed, tries=60)
-    click.echo(f"the fewest faults of {len(report.plan.faults)} that make it fail (`flurm simulate --plan FILE`):")
+    click.echo(
+        f"reduced the {len(report.plan.faults)} faults to this plan, which still fails (replay it with `flurm "
+        "simulate --plan FILE`):"
+    )
     click.echo(smaller.encode())

@@ -90,16 +90,16 @@ def _of_file(path: Path, uid: int) -> str | None:
     except PermissionError:
         raise
     except OSError as error:
-        return f"there is no {path}" if isinstance(error, FileNotFoundError) else f"{path}: {error.strerror}"
+        return f"{path} does not exist" if isinstance(error, FileNotFoundError) else f"{path}: {error.strerror}"
     if not stat.S_ISREG(mode):
-        return f"{path} is {'a directory' if stat.S_ISDIR(mode) else 'no file'}"
+        return f"{path} is {'a directory' if stat.S_ISDIR(mode) else 'not a regular file'}"
     if not mode & 0o111:
-        return f"{path} has no permission to execute"
+        return f"{path} is not executable"
     if os.statvfs(path).f_flag & getattr(os, "ST_NOEXEC", 0):
-        return f"{path} lies on a file system that is mounted noexec"
+        return f"{path} is on a file system that is mounted noexec"
     real = path.resolve()
     closed = next((each for each in (*reversed(real.parents), real) if not _may(uid, each, os.X_OK)), None)
-    return f"{closed} is closed to {_who(uid)}" if closed else None
+    return f"{closed} is not accessible to {_who(uid)}" if closed else None
 
 
 def _of_text(path: Path, uid: int) -> str | None:
@@ -109,7 +109,7 @@ def _of_text(path: Path, uid: int) -> str | None:
         return None if b"\0" in head else f"{path} does not begin with #! and its interpreter"
     line = os.fsdecode(head[2:].partition(b"\n")[0])
     if line.endswith("\r"):
-        return f"{path} has the line ends of DOS"
+        return f"{path} has DOS line endings"
     if not _may(uid, path, os.R_OK):
         return f"{path} may not be read by {_who(uid)}"
     match line.split():
@@ -119,7 +119,7 @@ def _of_text(path: Path, uid: int) -> str | None:
             return f"its interpreter {name} is not in the PATH"
         case words:
             fault = _of_file(Path(words[0]), uid)
-            return fault and f"of its interpreter, {fault}"
+            return fault and f"bad interpreter: {fault}"
 
 
 def _may(uid: int, path: Path, right: int) -> bool:
@@ -143,4 +143,4 @@ def _groups(uid: int) -> list[int]:
 
 
 def _who(uid: int) -> str:
-    return "the users that it runs as" if uid == _ANYBODY else f"uid {uid}, which it runs as"
+    return "the job owners who run the program" if uid == _ANYBODY else f"uid {uid}, which runs the program"

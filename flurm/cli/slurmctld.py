@@ -19,18 +19,21 @@ LETTERS = "cDf:hiL:n:qRrsvV"
 """As getopt(3) has them."""
 USAGE = """\
 Usage: slurmctld [OPTIONS]
-  -c          Begin without the state of before; job ids go on, and the old state is kept in `cleared` beside the new.
+  -c          Start with empty state. Job IDs continue, and the old state is moved to the directory `cleared`.
   -D          Stay in the foreground and log to standard error as well.
   -f FILE     Read this slurm.conf instead of $SLURM_CONF or /etc/slurm/slurm.conf.
-  -h          Print this and exit.
-  -i, -r, -R  Taken, and without effect: all state is always recovered.
+  -h, --help  Print this help and exit.
+  -i, -r, -R  Accepted but ignored: all state is always recovered.
   -L FILE     Log to this file instead of SlurmctldLogFile.
   -n VALUE    Run at this nice value.
   -q          Log less; may be repeated.
-  -s          Work in StateSaveLocation instead of the log's directory.
-  --systemd   Stay in the foreground as a service of Type=notify; there is no pid file.
+  -s          Use StateSaveLocation as the working directory instead of the log directory.
+  --systemd   Stay in the foreground as a systemd Type=notify service, without a pid file.
   -v          Log more; may be repeated.
   -V          Print the version and exit.
+
+Example:
+  flurm slurmctld -D -f /etc/slurm/slurm.conf
 """
 
 

@@ -18,23 +18,26 @@ LETTERS = "bcCd:Df:hL:Mn:N:svVZ"
 """As getopt(3) has them."""
 USAGE = """\
 Usage: slurmd [OPTIONS]
-  -b                        Taken, and without effect: whether the node was rebooted is seen from its boot time.
-  -c, -M                    Taken, and without effect: there is no shared memory to clean or lock.
-  -C                        Print this machine as a line of slurm.conf and exit.
-  --conf LINE               With -Z: what the node is, e.g. 'Feature=x Weight=7'.
-  --conf-server HOST[:PORT] Get the configuration files from a controller, or from the next after a comma.
-  -d PROGRAM                Taken, and without effect: step managers are part of this program.
+  -b                        Accepted but ignored: reboots are detected from the node's boot time.
+  -c, -M                    Accepted but ignored: there is no shared memory to clean or lock.
+  -C                        Print this machine's hardware as a slurm.conf line and exit.
+  --conf LINE               Definition of the dynamic node (with -Z), e.g. 'Feature=x Weight=7'.
+  --conf-server HOST[:PORT] Fetch the configuration from a controller. Separate several with commas.
+  -d PROGRAM                Accepted but ignored: FLURM uses its own step daemon instead of slurmstepd.
   -D                        Stay in the foreground and log to standard error as well.
   -f FILE                   Read this slurm.conf instead of $SLURM_CONF or /etc/slurm/slurm.conf.
-  -h                        Print this and exit.
+  -h, --help                Print this help and exit.
   -L FILE                   Log to this file instead of SlurmdLogFile.
   -n VALUE                  Run at this nice value.
-  -N NODE                   Be this node of slurm.conf.
-  -s                        Work in SlurmdSpoolDir instead of the log's directory.
-  --systemd                 Stay in the foreground as a service of Type=notify; there is no pid file.
+  -N NODE                   Run as the node with this name in slurm.conf.
+  -s                        Use SlurmdSpoolDir as the working directory instead of the log directory.
+  --systemd                 Stay in the foreground as a systemd Type=notify service, without a pid file.
   -v                        Log more; may be repeated.
   -V                        Print the version and exit.
-  -Z                        Join as a node that slurm.conf does not name.
+  -Z                        Register as a dynamic node, which needs no entry in slurm.conf.
+
+Example:
+  flurm slurmd -D -N node01
 """
 
 
@@ -59,7 +62,7 @@ def main(argv: list[str] | None = None) -> int:
 def _options(given: list[tuple[str, str]]) -> SlurmdOptions:
     words, values = [word for word, _ in given], dict(given)
     if "--conf" in values and "-Z" not in values:
-        raise BadUsage("--conf says what a dynamic node is: it needs -Z")
+        raise BadUsage("--conf defines a dynamic node, so it needs -Z")
     if "--conf" in values:
         _check_line(values["--conf"])
     return SlurmdOptions(

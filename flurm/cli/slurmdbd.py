@@ -13,14 +13,17 @@ __all__ = ["main"]
 
 USAGE = """\
 Usage: slurmdbd [OPTIONS]
-Reads slurmdbd.conf beside $SLURM_CONF, or in /etc/slurm.
+Run the accounting daemon. It reads slurmdbd.conf from the directory of $SLURM_CONF, or from /etc/slurm.
   -D          Stay in the foreground and log to standard error as well.
-  -h          Print this and exit.
+  -h, --help  Print this help and exit.
   -n VALUE    Run at this nice value.
-  -R[NAMES]   Taken, and without effect: the order of associations is worked out whenever it is asked for.
-  -s          Work in the log's directory also in the foreground.
+  -R[NAMES]   Accepted but ignored: the order of associations is computed for each query and needs no reset.
+  -s          Use the log directory as the working directory, even with -D.
   -v          Log more; may be repeated.
   -V          Print the version and exit.
+
+Example:
+  flurmdbd -D -v
 """
 
 

@@ -45,9 +45,18 @@ TRACEBACK = "Traceback (most recent call last):"
 @click.command(name="start")
 @config_option
 def command(config_path: Path | None) -> None:
-    """Start the controller in the background; return when it serves.
+    """Start the controller in the background and wait until it is ready.
 
-    One that waits for others, to be added or to elect a leader, is left waiting: what for is said, and is no error.
+    Without a configuration file, this creates a single-machine cluster whose jobs have a default time limit of 60
+    minutes.
+
+    If the controller must wait for a quorum or to be added to a cluster, the command says so, leaves it running and
+    exits with status 0.
+
+    \b
+    Examples:
+      flurm start
+      flurm start --config flurm.toml
     """
     config = read_config(config_path, to_start=True)
     try:
@@ -56,7 +65,9 @@ def command(config_path: Path | None) -> None:
         if error.is_there:
             raise
     else:
-        raise click.ClickException(f"already running: pid {running['pid']} holds {config.state_dir}")
+        raise click.ClickException(
+            f"the controller is already running: pid {running['pid']} has locked {config.state_dir}"
+        )
     refuse_root_on_slurm_users_state(config)
     keep_files_from_others()
     log_path = Path(config.log_dir) / CONTROLLER_LOG
@@ -70,14 +81,14 @@ def command(config_path: Path | None) -> None:
         _await_own_node(config, child)
         click.echo(f"FLURM serves cluster {status['cluster']} on {status['address']} (pid {status['pid']})")
     else:
-        click.echo(f"{config.member_name} is up (pid {status['pid']}) and waits {what_for(status, config)}")
+        click.echo(f"{config.member_name} is up (pid {status['pid']}) and is waiting {what_for(status, config)}")
     click.echo(f"log: {log_path}")
     if page := page_of(status):
         click.echo(f"web UI: {page}")
     if not _serves(status):
         return
     if shutil.which("squeue") and not client_conf.is_found(config):
-        click.echo(f"Slurm's own commands: export SLURM_CONF={shlex.quote(f'{config.state_dir}/{CLIENT_CONF}')}")
+        click.echo(f"to use Slurm's own commands: export SLURM_CONF={shlex.quote(f'{config.state_dir}/{CLIENT_CONF}')}")
     if limit_min := next((each.default_time for each in config.partitions if each.default), None):
         click.echo(f"default job time limit: {limit_min} min (use --time to request a different limit)")
     click.echo("next:")
@@ -99,7 +110,9 @@ class _Child:
                     cwd="/", env=environment, pass_fds=() if mark is None else (mark,),
                 )  # fmt: skip
             except BlockingIOError as error:
-                raise click.ClickException("this user may have no more processes; raise `ulimit -u`") from error
+                raise click.ClickException(
+                    "cannot start the controller: this user's process limit is reached; raise `ulimit -u`"
+                ) from error
 
     def last_words(self) -> str:
         """Why it has ended, in its own words; where it found none, the end of what it has logged."""
@@ -108,7 +121,7 @@ class _Child:
         if told is not None:
             return "\n".join(lines[told:]).removeprefix(TELLS)
         if TRACEBACK in lines:
-            return fault_in_words(lines[-1].partition(": ")[2], f"Please report it, with {self._log_path}")
+            return fault_in_words(lines[-1].partition(": ")[2], f"Please report this bug and attach {self._log_path}")
         return (
             "\n".join(["", *lines[-LAST_LINES:]])
             if lines
@@ -130,7 +143,7 @@ class _Child:
 
     def _silence(self) -> str:
         place = os.statvfs(self._log_path.parent)
-        return "no space left there" if place.f_bavail == 0 else "`flurm foreground` shows why"
+        return "no space left on the device" if place.f_bavail == 0 else "run `flurm foreground` to see the error"
 
 
 def _environment(config: Config) -> dict[str, str]:
@@ -152,7 +165,9 @@ def _begun(config: Config, config_path: Path | None, log_path: Path, mark: int |
         return _Child(arguments, _environment(config) | inherited, log_path, mark)
     except OSError as error:
         key = "state_dir" if log_path.is_relative_to(config.state_dir) else "log_dir"
-        raise click.ClickException(f"cannot log to {log_path}: {error.strerror}; name another {key}") from error
+        raise click.ClickException(
+            f"cannot log to {log_path}: {error.strerror}; set {key} to a different directory"
+        ) from error
 
 
 def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
@@ -170,17 +185,21 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
             return status
         if passed_s > SLOW_S and not is_told:
             is_told = True
-            click.echo(f"still starting (pid {child.process.pid}): its disk may be slow; see {log_path}", err=True)
+            click.echo(
+                f"the controller is still starting (pid {child.process.pid}); the disk may be slow; see {log_path}",
+                err=True,
+            )
         time.sleep(POLL_S)
     raise click.ClickException(
-        f"the controller (pid {child.process.pid}) runs, but does not serve after {READY_TIMEOUT_S:g} s; see {log_path}"
+        f"the controller (pid {child.process.pid}) is running but is not ready after {READY_TIMEOUT_S:g} s; see "
+        f"{log_path}"
     )
 
 
 def _check_runs(child: _Child) -> None:
     """Raises ClickException where the controller has ended."""
     if (ended := child.process.poll()) == 0:
-        raise click.ClickException("the controller was stopped while it started")
+        raise click.ClickException("the controller was stopped during startup")
     if ended is not None:
         raise click.ClickException(f"the controller did not start: {child.last_words()}")
 
@@ -192,7 +211,8 @@ def _end_without_a_socket(config: Config, child: _Child) -> None:
         if why := child.why_not_at(path):
             child.process.terminate()
             raise click.ClickException(
-                f"the controller cannot have its socket {path}: {why}; name a state_dir on another file system"
+                f"the controller cannot create its control socket {path}: {why}; set state_dir to a directory on "
+                "another file system"
             )
 
 
@@ -205,7 +225,10 @@ def _await_own_node(config: Config, child: _Child) -> None:
             if not ask(config, "/api/status", timeout_s=2.0)["awaits_own_node"]:
                 return
         time.sleep(POLL_S)
-    click.echo(f"Warning: its node takes no jobs yet; see {Path(config.log_dir) / NODE_LOG}", err=True)
+    click.echo(
+        f"Warning: the local node has not registered, so it cannot run jobs yet; see {Path(config.log_dir) / NODE_LOG}",
+        err=True,
+    )
 
 
 def _next_commands(config_path: Path | None) -> list[str]:

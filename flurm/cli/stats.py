@@ -29,11 +29,25 @@ from protocol.messages import DbJobCond
 
 @click.command("stats")
 @config_option
-@click.option("--user", help="Whose; default your own.")
-@click.option("--days", type=click.IntRange(1, 3660), default=7, show_default=True, help="Today is the last of them.")
+@click.option("--user", help="User whose jobs to summarize (default: you).")
+@click.option(
+    "--days",
+    type=click.IntRange(1, 3660),
+    default=7,
+    show_default=True,
+    help="Number of days to include, ending today.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, with times in seconds.")
 def command(config_path: Path | None, user: str | None, days: int, as_json: bool) -> None:
-    """Jobs by the day on which they ended: CPU time that they held and used, and the median of how long they waited."""
+    """Summarize a user's finished jobs by day.
+
+    The table shows the number of jobs, the CPU time allocated (CPU HELD) and consumed (CPU USED), their ratio
+    (EFFICIENCY) and the median time in the queue (WAIT). A job counts on the day on which it ended.
+
+    \b
+    Example:
+      flurm stats --days 30
+    """
     by_day: dict[str, list[Line]] = defaultdict(list)
     with everyday.cluster(config_path) as controller, accounts("stats", controller) as asked:
         flags = JobCondFlag.NO_TRUNC | JobCondFlag.DUP | JobCondFlag.NO_DEFAULT_USAGE  # also what never could start

@@ -17,13 +17,16 @@ from flurm.cli.main import config_option
 from flurm.cli.waiting import of_certificate, what_for
 from flurm.config import Config
 
-INSTEAD = {"memory": "it is watched, and CPUs are bound by affinity", "devices": "only the environment hides GPUs"}
+INSTEAD = {
+    "memory": "memory limits are enforced by polling, and CPUs are bound by affinity",
+    "devices": "GPU access is restricted only by environment variables",
+}
 _FAILURES = (
-    ("closed", "drained", "no new jobs are taken until `flurm resume`: "),
-    ("log_failure", "disk", "takes no commands, so this controller keeps nothing new: "),
-    ("snapshot_failure", "snapshots", "fail, so the log grows and starts take longer: "),
-    ("not_voting", "raft", "this controller does not vote: "),
-    ("checkpoint_failure", "checkpoints", "fail, so there is no new one to restore: "),
+    ("closed", "drained", "new jobs are rejected until you run `flurm resume`; reason: "),
+    ("log_failure", "disk", "Raft log writes are failing, so this controller cannot store changes: "),
+    ("snapshot_failure", "snapshots", "snapshot writes are failing, so the Raft log grows and restarts take longer: "),
+    ("not_voting", "raft", "this controller does not vote in Raft elections: "),
+    ("checkpoint_failure", "checkpoints", "checkpoint writes are failing, so no recent checkpoint can be restored: "),
     ("scheduler_failure", "scheduler", ""),
     ("clocks", "clocks", ""),
     ("state_divergence", "replica", ""),
@@ -34,7 +37,15 @@ _FAILURES = (
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(config_path: Path | None, as_json: bool) -> None:
-    """Show how the controller and its cluster are. Exit status 1 where it is not healthy."""
+    """Show the health of the controller and the number of nodes and jobs.
+
+    On a controller host, root and the controller's user see the full status, and the exit status is 1 if the controller
+    is not healthy. Other users see whether the cluster responds, and counts of the nodes and jobs visible to them.
+
+    \b
+    Example:
+      flurm status
+    """
     config = read_config(config_path)
     try:
         status = ask(config, "/api/status?now")
@@ -60,16 +71,16 @@ def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
     if native := status.get("native_core"):
         yield "native core", native
     if nodes := status.get("nodes"):
-        yield "nodes", f"{nodes['up']} up, {nodes['down']} down, {nodes['total']} in all"
+        yield "nodes", f"{nodes['up']} up, {nodes['down']} down, {nodes['total']} total"
     for what, count in status.get("unconfined", {}).items():
         yield "no cgroups", f"for {what} on {count} node{'s' * (count > 1)}: {INSTEAD[what]}"
     if jobs := status.get("jobs"):
         yield "jobs", f"{jobs['running']} running, {jobs['pending']} pending"
     yield "state", status["state_dir"]
     if where := page_of(status):
-        yield "page", where
+        yield "web UI", where
     if awaited := what_for(status, config):
-        yield "waits", awaited
+        yield "waiting", awaited
     if ending := of_certificate(status):
         yield "certificate", ending
     yield from troubles(status)
@@ -78,7 +89,7 @@ def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
 def troubles(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """What a controller that runs leaves undone, each with its label."""
     if keys := status.get("awaits_restart"):
-        yield "restart", f"is needed for what was changed of {', '.join(keys)}"
+        yield "restart", f"restart the controller to apply the changes to {', '.join(keys)}"
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
     yield from (("failing", f"{work}: {why}") for work, why in status.get("failing", {}).items())
 
@@ -86,8 +97,8 @@ def troubles(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
 def page_advice(failure: str) -> str:
     """What to do where the controller could not listen for its page."""
     if failure == os.strerror(errno.EADDRNOTAVAIL):
-        return "set http_host to an address of this host, and start again"
-    return "free the port or name another, and start again"
+        return "set http_host to an address of this host, then restart the controller"
+    return "free the port or change http_port, then restart the controller"
 
 
 def page_of(status: dict[str, Any]) -> str | None:
@@ -97,7 +108,7 @@ def page_of(status: dict[str, Any]) -> str | None:
         return None
     host, _, port = address.rpartition(":")
     if failure is not None:
-        return f"none, and no metrics: http_port = {port}: {failure}; {page_advice(failure)}"
+        return f"unavailable, as are metrics: cannot listen on http_port = {port}: {failure}; {page_advice(failure)}"
     own = socket.gethostname()
     here = {"127.0.0.1": "localhost", "0.0.0.0": own, "[::]": own}  # noqa: S104 what http_host may name
     return f"http://{here.get(host, host)}:{port}/"

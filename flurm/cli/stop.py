@@ -24,15 +24,19 @@ POLL_S = 0.05
 @click.command(name="stop")
 @config_option
 def command(config_path: Path | None) -> None:
-    """Stop the running controller; running jobs go on.
+    """Stop the controller on this host.
 
-    One that is starting is waited for.
+    Running jobs continue. If the controller is still starting, the command waits for it and then stops it.
+
+    \b
+    Example:
+      flurm stop
     """
     config = read_config(config_path)
     try:
         pid = ask(config, "/api/status")["pid"]
     except NoSocket:
-        click.echo(f"waiting for a controller that is starting or ending, {TIMEOUT_S:g} s at most", err=True)
+        click.echo(f"the controller is starting or stopping; waiting up to {TIMEOUT_S:g} s", err=True)
         pid = _awaited(config)
     if pid is not None:
         _stop(config, pid)
@@ -57,7 +61,7 @@ def _stop(config: Config, pid: int) -> None:
     controller = _open(config)
     ask(config, "/control/stop", method="POST")
     if not (_has_left(config) if controller is None else _has_ended(controller)):
-        raise click.ClickException(f"the controller (pid {pid}) has not ended after {TIMEOUT_S:g} s")
+        raise click.ClickException(f"the controller (pid {pid}) has not exited after {TIMEOUT_S:g} s")
 
 
 def _open(config: Config) -> int | None:

@@ -27,13 +27,18 @@ REPAIR_FAULT_TIMEOUT_S = 45.0
 
 directory_argument = click.argument("directory", required=False, type=click.Path(file_okay=False, path_type=Path))
 running_option = click.option(
-    "--running", is_flag=True, help="Read without the lock, beside a running controller, what can be read."
+    "--running", is_flag=True, help="Read the state directory without locking it, while its controller is running."
 )
 
 
 @click.group(name="storage")
 def command() -> None:
-    """Check, show and repair a state directory."""
+    """Check, inspect and repair a controller's state directory.
+
+    \b
+    Example:
+      flurm storage check --running
+    """
 
 
 @command.command("check")
@@ -42,10 +47,15 @@ def command() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @directory_argument
 def check_command(config_path: Path | None, running: bool, as_json: bool, directory: Path | None) -> None:
-    """Check every file in DIRECTORY (default: the configured state_dir): log, snapshots, blobs, accounting history.
+    """Check a state directory for corruption.
 
-    Exit status 0 where nothing is damaged, 1 where something is. What a crash leaves half-written is told, and is no
-    damage.
+    The check covers the Raft log, snapshots, job scripts and environments, and the accounting history. DIRECTORY
+    defaults to the configured state_dir. The exit status is 1 if anything is damaged. An incomplete write left by a
+    crash is reported but does not count as damage.
+
+    \b
+    Example:
+      flurm storage check --running
     """
     from flurm.accounting.check import check_history  # it imports SQLAlchemy, which is slow
 
@@ -68,7 +78,7 @@ def check_command(config_path: Path | None, running: bool, as_json: bool, direct
 def _as_owner(directory: Path) -> contextlib.AbstractContextManager[None]:
     """SQLite may create files beside the database, and root must do that as the directory's owner."""
     try:
-        return User(str(directory.stat().st_uid), "the state's owner").at_work()
+        return User(str(directory.stat().st_uid), "state directory owner").at_work()
     except DaemonError:  # a copy from another host, whose owner is no user here
         return contextlib.nullcontext()
 
@@ -82,7 +92,7 @@ def _add_reported_fault(report: check.Report, config: Config) -> None:
             report.findings.append(check.Finding(check.Severity.DAMAGE, where, 0, problem))
     except click.ClickException as error:
         if not isinstance(error, NotRunning) or error.is_there:
-            problem = f"the controller did not report the status of its history: {error.message}"
+            problem = f"the controller did not report the status of its accounting history: {error.message}"
             report.findings.append(check.Finding(check.Severity.NOTE, where, 0, problem))
 
 
@@ -96,9 +106,14 @@ def _call(config: Config, source: str, timeout_s: float = 10.0) -> Any:
 @command.command("repair-history")
 @config_option
 def repair_history_command(config_path: Path | None) -> None:
-    """Replace the running controller's accounting history with a copy of another controller's.
+    """Replace this controller's accounting history with a copy from another controller.
 
-    The old store is kept beside the new one. Other controllers answer queries until the copy is complete.
+    The controller must be running. Its old database is kept next to the new one. Other controllers answer accounting
+    queries until the copy is complete.
+
+    \b
+    Example:
+      flurm storage repair-history
     """
     config = read_config(config_path)
     _call(config, "accounting.repair_history()", timeout_s=60)
@@ -115,10 +130,10 @@ def repair_history_command(config_path: Path | None) -> None:
 @command.command("dump")
 @config_option
 @running_option
-@click.option("--from", "first", type=click.IntRange(1), default=1, help="First entry.")
-@click.option("--to", "last", type=click.IntRange(1), help="Last entry.")
-@click.option("--last", "newest", type=click.IntRange(1), help="Only this many of the newest entries.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object a line, the snapshot first.")
+@click.option("--from", "first", type=click.IntRange(1), default=1, help="Index of the first Raft log entry to print.")
+@click.option("--to", "last", type=click.IntRange(1), help="Index of the last Raft log entry to print.")
+@click.option("--last", "newest", type=click.IntRange(1), help="Print only this many of the newest entries.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line, starting with the snapshot.")
 @directory_argument
 def dump_command(
     config_path: Path | None,
@@ -129,10 +144,14 @@ def dump_command(
     as_json: bool,
     directory: Path | None,
 ) -> None:
-    """Print the newest snapshot's summary and the entries of the log in DIRECTORY (default: the configured state_dir).
+    """Print the Raft log and a summary of the newest snapshot.
 
-    An entry is a line: index, term, kind, and its command as JSON. Exit status 1 where the log is damaged; what is
-    before the damage is printed.
+    Each line shows an entry's index, term, kind and command. DIRECTORY defaults to the configured state_dir. If the log
+    is damaged, the command prints the entries before the damage and exits with status 1.
+
+    \b
+    Example:
+      flurm storage dump --running --last 20
     """
     directory = directory or Path(read_config(config_path).state_dir)
     with _held(directory, running):
@@ -157,7 +176,7 @@ def _held(directory: Path, running: bool) -> Iterator[None]:
         with contextlib.nullcontext() if running else StateDirLock(directory):
             yield
     except StateDirHeld as error:
-        raise click.ClickException(f"{error}, or look beside it with --running") from error
+        raise click.ClickException(f"{error}, or use --running to read the directory without locking it") from error
     except StorageError as error:
         raise click.ClickException(str(error)) from error
 
@@ -180,6 +199,6 @@ def _show(report: check.Report) -> None:
             told = ", ".join(f"{key} {value}" for key, value in each.items() if value is not None)
             click.echo(f"{name.replace('_', ' '):<11} {told}")
     damage = sum(finding.severity is check.Severity.DAMAGE for finding in report.findings)
-    beside = " (read beside a running controller)" if report.running else ""
-    verdict = f"{damage} damaged" if damage else "nothing is damaged"
+    beside = " (read without locking)" if report.running else ""
+    verdict = f"{damage} damaged item{'s' * (damage != 1)} found" if damage else "nothing is damaged"
     click.echo(f"{report.directory}{beside}: {verdict}")

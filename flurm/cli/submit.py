@@ -10,14 +10,24 @@ from flurm.cli import everyday, job_hints
 from flurm.cli.main import config_option
 
 
-@click.command("submit", context_settings=everyday.PASSES_ON)
+@click.command("submit", cls=everyday.JobCommand, context_settings=everyday.PASSES_ON)
 @config_option
-@click.option("--parsable", is_flag=True, help="Print the id alone.")
+@click.option("--parsable", is_flag=True, help="Print only the job ID.")
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) -> int:
-    """Submit COMMAND as a batch job: flurm submit --cpus 2 --mem 4GB "python train.py"
+    """Submit a command or script as a batch job and print the job ID.
 
-    Takes sbatch's other options about a job too.
+    COMMAND is a program with arguments, a quoted shell command line or a batch script. Put options before COMMAND. The
+    other job options of sbatch are accepted too; see `flurm sbatch --help`.
+
+    `flurm submit job.sh` submits the script and applies its #SBATCH lines. An executable given by its path (./job.sh)
+    or found in PATH runs as an ordinary command, and its #SBATCH lines are ignored.
+
+    \b
+    Examples:
+      flurm submit job.sh
+      flurm submit --cpus 2 --mem 4G --time 2h python train.py
+      flurm submit "make && make test"
     """
     with everyday.cluster(everyday.config_among(words, config_path)) as controller:
         request = everyday.described(words, controller, may_be_array=True)

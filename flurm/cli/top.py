@@ -20,13 +20,22 @@ SORTED_BY = ("memory", "mailbox", "cpu", "messages")
 
 @click.command(name="top")
 @config_option
-@click.option("--sort", default="messages", type=click.Choice(SORTED_BY), show_default=True, help="What by.")
-@click.option("-n", "--number", type=click.IntRange(1), default=20, show_default=True, help="How many processes.")
-@click.option("--interval", type=SECONDS, default=1.0, show_default=True, help="Seconds between two looks.")
-@click.option("--once", is_flag=True, help="Look for one interval, print, and end.")
+@click.option("--sort", default="messages", type=click.Choice(SORTED_BY), show_default=True, help="Column to sort by.")
+@click.option(
+    "-n", "--number", type=click.IntRange(1), default=20, show_default=True, help="Number of processes to show."
+)
+@click.option("--interval", type=SECONDS, default=1.0, show_default=True, help="Refresh interval, in seconds.")
+@click.option("--once", is_flag=True, help="Measure for one interval, print the table and exit.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON; implies --once.")
 def command(config_path: Path | None, sort: str, number: int, interval: float, once: bool, as_json: bool) -> None:
-    """Show the processes of the running controller that use most."""
+    """Show the controller's busiest internal processes (actors).
+
+    MAILBOX is the number of messages waiting for a process, and MSG/S is the number that it handles per second.
+
+    \b
+    Example:
+      flurm top --sort memory --once
+    """
     config = read_config(config_path)
     console = Console(highlight=False)
     before, before_s = processes(config), time.monotonic()

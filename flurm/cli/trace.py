@@ -13,12 +13,17 @@ from flurm.cli.main import config_option
 
 @click.command(name="trace")
 @config_option
-@click.option("-n", "--count", "most", type=click.IntRange(1), default=1_000_000, help="End after so many messages.")
+@click.option("-n", "--count", "most", type=click.IntRange(1), default=1_000_000, help="Exit after this many messages.")
 @click.argument("process")
 def command(config_path: Path | None, most: int, process: str) -> None:
-    """Show the messages of PROCESS (a name or pid of `flurm tree`) until interrupted.
+    """Print the messages that one of the controller's internal processes receives and sends.
 
-    Each line: seconds since the start, milliseconds since the line before, what came (<-) from whom, what went (->).
+    PROCESS is a name or process ID from `flurm tree`. Each line shows the seconds since the trace began, the
+    milliseconds since the previous line, and a received (`<-`) or sent (`->`) message. Press Ctrl-C to stop.
+
+    \b
+    Example:
+      flurm trace --count 20 flurm_job_manager
     """
     config = read_config(config_path)
     try:

@@ -30,9 +30,17 @@ WIDTH = 200
 @click.command(name="tree")
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--watch", is_flag=True, help="Show it anew every second, on one screen, until interrupted.")
+@click.option("--watch", is_flag=True, help="Refresh the display every second until interrupted.")
 def command(config_path: Path | None, as_json: bool, watch: bool) -> None:
-    """Show the supervision tree: state, restarts, uptime, mailbox, messages and memory of every process."""
+    """Show the controller's supervision tree.
+
+    The tree lists each internal process (actor) under the supervisor that restarts it, with its uptime, restart count,
+    queued and handled messages, and memory use.
+
+    \b
+    Example:
+      flurm tree --watch
+    """
     config = read_config(config_path)
     console = Console(highlight=False, width=None if sys.stdout.isatty() else WIDTH)
     with contextlib.suppress(KeyboardInterrupt):

@@ -22,21 +22,30 @@ TRANSFER_S = 40.0
 
 @click.command(name="upgrade")
 @config_option
-@click.option("--cluster", "whole_cluster", is_flag=True, help="All controllers, one by one, the leader last.")
-@click.option("--rollback", is_flag=True, help="Go back to the release before.")
-@click.option("--dry-run", is_flag=True, help="Show what would be done.")
+@click.option(
+    "--cluster", "whole_cluster", is_flag=True, help="Upgrade all controllers one at a time, the leader last."
+)
+@click.option("--rollback", is_flag=True, help="Roll back to the previous release.")
+@click.option("--dry-run", is_flag=True, help="Check the upgrade and show the plan without changing anything.")
 @click.argument("release", required=False)
 def command(config_path: Path | None, whole_cluster: bool, rollback: bool, dry_run: bool, release: str | None) -> None:
-    """Go to RELEASE, a directory or the version of one in STATE_DIR/releases, while everything goes on.
+    """Upgrade the running controller to RELEASE without restarting it.
 
-    All of it is done, or nothing: where a process does not stand still in time, code does not load or a code_change
-    fails, everything is as it was, and the exit status is 1. With --cluster that holds for all controllers together;
-    the release must lie at the same place on each.
+    RELEASE is a directory prepared with `flurm release make`, or the version of a release in STATE_DIR/releases. With
+    --cluster, the release must be at the same path on every controller.
+
+    If any step of the upgrade fails, the controller keeps its current release and the exit status is 1. With --cluster,
+    controllers that were already upgraded are rolled back.
+
+    \b
+    Examples:
+      flurm upgrade --cluster /opt/flurm/1.2.0
+      flurm upgrade --cluster --rollback
     """
     if rollback == (release is not None):
-        raise click.UsageError("name a release, or give --rollback")
+        raise click.UsageError("specify either RELEASE or --rollback")
     if rollback and dry_run:
-        raise click.UsageError("--rollback has no --dry-run: `flurm versions` shows the release before")
+        raise click.UsageError("--rollback has no --dry-run; run `flurm versions` to see the previous release")
     config = read_config(config_path)
     where = place_of(release or "", Path(config.state_dir) / DIRECTORY)
     if whole_cluster:

@@ -86,9 +86,10 @@ def status_text(found: dict[str, Any]) -> str:
 
 def node_rows(controller: Controller) -> list[dict[str, Any]]:
     """Return the rows of `flurm nodes list` for the visible nodes, counting only visible jobs."""
+    visible_jobs = _visible_jobs(controller)  # first, so that a user with no access at all is not told of PrivateData
     if (nodes := _visible_nodes(controller)) is None:
         raise click.ClickException("this cluster shows nodes only to operators (PrivateData=nodes)")
-    active = (job for job in _visible_jobs(controller) if not jobs.is_pending(job) and not jobs.is_over(job))
+    active = (job for job in visible_jobs if not jobs.is_pending(job) and not jobs.is_over(job))
     job_counts = Counter(name for job in active for name in expand(job.nodes))
     return [
         {

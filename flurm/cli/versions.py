@@ -15,7 +15,15 @@ from flurm.console.show import text
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(config_path: Path | None, as_json: bool) -> None:
-    """Show which release runs, which ran before it, and which lie ready."""
+    """List the running, previous and available releases of this controller.
+
+    The state of a release is `runs` (active), `before` (the rollback target), `installed` (used after a restart) or
+    `ready` (available to `flurm upgrade`).
+
+    \b
+    Example:
+      flurm versions
+    """
     show_result(read_config(config_path), "versions()", as_json, show=_shown)
 
 

@@ -15,7 +15,14 @@ from flurm.client import following
 @config_option
 @click.argument("names", metavar="JOB...", nargs=-1, required=True)
 def command(config_path: Path | None, names: tuple[str, ...]) -> int:
-    """Wait for jobs. Prints id, state and exit status of each, and ends with the highest of these."""
+    """Wait for jobs to finish.
+
+    The command prints the ID, final state and exit status of each job, and exits with the highest of those statuses.
+
+    \b
+    Example:
+      flurm wait 12 13
+    """
     highest = 0
     with everyday.cluster(config_path) as controller:
         for job in following.end_of(list(names), controller, everyday.say):

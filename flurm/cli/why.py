@@ -26,7 +26,12 @@ _WAITING = (JobState.PENDING, JobState.SUSPENDED)
 @config_option
 @click.argument("names", metavar="JOB...", nargs=-1, required=True)
 def command(config_path: Path | None, names: tuple[str, ...]) -> None:
-    """Tell why a job of yours waits."""
+    """Explain why one of your jobs is pending.
+
+    \b
+    Example:
+      flurm why 12
+    """
     has_failed = False
     with everyday.cluster(config_path) as controller:
         for name in names:
@@ -36,7 +41,7 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
                 if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_ACCESS_DENIED):
                     raise
                 is_foreign, has_failed = error.number == Errno.ESLURM_ACCESS_DENIED, True
-                foreign = f"job {name} is another user's: `flurm queue` has its reason"
+                foreign = f"job {name} belongs to another user; `flurm queue` shows its pending reason"
                 click.ClickException(foreign if is_foreign else error.message or str(error)).show()
     if has_failed:
         click.get_current_context().exit(1)
@@ -47,7 +52,7 @@ def _tell(name: str, controller: Controller) -> None:
     tasks = Counter(states.job_state(job.job_state) for job in records for _ in tasks_of(job))
     if tasks.total() > 1 and all(map(jobs.is_over, records)):
         ends = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
-        click.echo(f"Job {name} does not wait: of its tasks {ends}.")
+        click.echo(f"Job {name} is not pending: all of its array tasks have ended ({ends}).")
         return
     waiting = sorted((each for each in records if jobs.base(each) in _WAITING), key=tasks_of)
     for job in waiting or [min(records, key=jobs.is_over)]:
@@ -67,5 +72,5 @@ def _why(job: JobInfo, controller: Controller) -> str:
         if not is_forgotten and error.number != Errno.ESLURM_DISABLED:
             raise
     if jobs.is_pending(job):
-        return f"Job {jobs.job_id_text(job)} waits: {jobs.reason(job)}."
-    return f"Job {jobs.job_id_text(job)} does not wait: it is {states.job_state(job.job_state)}."
+        return f"Job {jobs.job_id_text(job)} is pending: {jobs.reason(job)}."
+    return f"Job {jobs.job_id_text(job)} is not pending: it is {states.job_state(job.job_state)}."

@@ -7,13 +7,18 @@ import click
 from flurm.cli.main import Commands
 
 COMMANDS = {
-    "decode": "Print recorded messages readably.",
-    "check": "Decode and encode recorded messages and compare the bytes.",
-    "show": "Show what a message consists of in a version.",
-    "proxy": "Relay connections and record what travels.",
+    "decode": "Print recorded messages in readable form.",
+    "check": "Verify that recorded messages re-encode to the same bytes.",
+    "show": "Show the fields of a message type.",
+    "proxy": "Relay connections and record their messages.",
 }
 
 
 @click.group(name="wire", cls=Commands, commands_by_module=COMMANDS, prefix="wire_")
 def command() -> None:
-    """Look at the Slurm wire: decode, check and record messages, show their layout."""
+    """Record, decode and inspect Slurm protocol messages.
+
+    \b
+    Example:
+      flurm wire show REQUEST_JOB_INFO
+    """

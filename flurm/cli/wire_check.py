@@ -17,13 +17,17 @@ SHOWN_PROBLEMS = 50
 @click.command(name="check")
 @click.argument("paths", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path), metavar="DIR|FILE...")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--quiet", "-q", is_flag=True, help="Print totals and problems, no table.")
-@click.option("--all", "everything", is_flag=True, help=f"Print every problem, not the first {SHOWN_PROBLEMS}.")
+@click.option("--quiet", "-q", is_flag=True, help="Print only the totals and problems.")
+@click.option("--all", "everything", is_flag=True, help=f"Print every problem, not only the first {SHOWN_PROBLEMS}.")
 def command(paths: tuple[Path, ...], as_json: bool, quiet: bool, everything: bool) -> None:
-    """Decode and encode every recorded message below DIR or in FILE; exit 1 if one is not the same, byte for byte.
+    """Verify that recorded messages decode and re-encode to the same bytes.
 
-    DIR is searched for frames.bin with a meta.json beside it. A FILE without one holds messages with their length
-    prefixes.
+    DIR is searched for recordings (a frames.bin with its meta.json). Any other FILE must contain length-prefixed
+    messages. The exit status is 1 if any message differs.
+
+    \b
+    Example:
+      flurm wire check recording
     """
     try:
         tally = check_files(find(paths))

@@ -21,18 +21,32 @@ from protocol.kinds import Fault, Message, Unreadable, read
 @click.command(name="decode")
 @click.argument("file", type=click.Path(exists=True, allow_dash=True, path_type=Path))
 @click.option("--key", "key_path", type=click.Path(exists=True, dir_okay=False, path_type=Path), metavar="FILE",
-              help="munge.key or slurm.key of the cluster, to open the credentials.")  # fmt: skip
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per message and line.")
-@click.option("--all", "everything", is_flag=True, help="Print long lists and texts in full.")
-@click.option("--frame", "wanted", type=int, multiple=True, metavar="N", help="Only message N (from 1); repeatable.")
-@click.option("--kind", help="What the messages are, where it is not to be guessed: rpc, dbd_init, persist, ...")
-@click.option("--version", "release", help="Release of messages that do not say it (persist), e.g. 24.11.")
+              help="The cluster's munge.key or slurm.key, used to decode credentials.")  # fmt: skip
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per message, each on its own line.")
+@click.option("--all", "everything", is_flag=True, help="Print long lists and strings in full.")
+@click.option(
+    "--frame",
+    "wanted",
+    type=int,
+    multiple=True,
+    metavar="N",
+    help="Print only message N, counting from 1. May be repeated.",
+)
+@click.option("--kind", help="Message framing, if it cannot be detected, e.g. rpc, dbd_init or persist.")
+@click.option("--version", "release", help="Slurm release to assume for messages without a version header, e.g. 24.11.")
 def command(
     file: Path, key_path: Path | None, as_json: bool, everything: bool, wanted: tuple[int, ...], kind: str | None,
     release: str | None,
 ) -> None:  # fmt: skip
-    """Print the messages in FILE: `-`, a frame or a stream of frames, hexadecimal text, or frames.bin beside its
-    meta.json. Exit 1 if one cannot be decoded."""
+    """Print recorded Slurm protocol messages in readable form.
+
+    FILE is a recording from `flurm wire proxy`, a file of binary or hexadecimal messages, or `-` for standard input.
+    The exit status is 1 if a message cannot be decoded.
+
+    \b
+    Example:
+      flurm wire decode --frame 1 recording
+    """
     key = key_path.read_bytes() if key_path else None
     version = _version(release)
     good = True
@@ -63,7 +77,7 @@ def _version(release: str | None) -> int | None:
         return None if release is None else versions.by_name(release)
     except KeyError as error:
         names = ", ".join(versions.name(one) for one in versions.Version)
-        raise click.UsageError(f"no release {release!r}; there are {names}") from error
+        raise click.UsageError(f"unknown Slurm release {release!r}; expected one of {names}") from error
 
 
 def _print_text(item: Item, key: bytes | None, everything: bool) -> bool:
@@ -73,7 +87,7 @@ def _print_text(item: Item, key: bytes | None, everything: bool) -> bool:
     if item.step:
         head += f", {item.step}"
     if item.kind == "stream":
-        _print_raw(head, "stream: bytes that nobody took apart", item.data, everything)
+        _print_raw(head, "stream: raw bytes, not split into messages", item.data, everything)
         return True
     try:
         message = read(item.kind, item.data, item.version)

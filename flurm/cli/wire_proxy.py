@@ -24,27 +24,38 @@ class Address(click.ParamType):
         """Host and port."""
         host, _, port = str(value).rpartition(":")
         if not port.isdecimal() or int(port) > 0xFFFF:
-            self.fail(f"{value!r} is no address; expected HOST:PORT", param, ctx)
+            self.fail(f"{value!r} is not a valid address; expected HOST:PORT", param, ctx)
         return host.strip("[]") or "127.0.0.1", int(port)
 
 
 @click.command(name="proxy")
-@click.option("--listen", type=Address(), required=True, help="Where clients connect; port 0 takes a free one.")
-@click.option("--to", "target", type=Address(), required=True, help="The real server.")
-@click.option("--out", type=click.Path(file_okay=False, path_type=Path), help="Record into this directory.")
+@click.option(
+    "--listen", type=Address(), required=True, help="Address to listen on for clients. Port 0 selects a free port."
+)
+@click.option("--to", "target", type=Address(), required=True, help="Address of the server to forward connections to.")
+@click.option(
+    "--out", type=click.Path(file_okay=False, path_type=Path), help="Directory in which to save the recording."
+)
 def command(listen: tuple[str, int], target: tuple[str, int], out: Path | None) -> None:
-    """Relay connections to another address, print a line for every message, and record them into frames.bin and
-    meta.json, which `flurm wire decode` and `check` read. Ends cleanly on Ctrl-C and SIGTERM."""
+    """Relay Slurm connections to a server and print a line for each message.
+
+    With --out, the messages are also saved for `flurm wire decode` and `flurm wire check`. A recording contains
+    credentials and job environments, so keep it private. Press Ctrl-C to stop.
+
+    \b
+    Example:
+      flurm wire proxy --listen 7817 --to localhost:6817 --out recording
+    """
     os.umask(0o077)  # credentials travel, and what users' jobs have in their environments
     try:
         recorder = None if out is None else Recorder(out, shlex.join(sys.argv))
     except FileExistsError as error:
-        raise click.ClickException(f"{out} holds a recording already; give another directory") from error
+        raise click.ClickException(f"{out} already contains a recording; choose a different directory") from error
     except OSError as error:
         raise click.ClickException(str(error)) from error
     asyncio.run(_run(Proxy(target, recorder, _say), listen, target))
     if out is not None:
-        _say(f"recorded in {out}; look at it with: flurm wire decode {shlex.quote(str(out))}")
+        _say(f"recorded in {out}; view it with: flurm wire decode {shlex.quote(str(out))}")
 
 
 async def _run(proxy: Proxy, listen: tuple[str, int], target: tuple[str, int]) -> None:
@@ -58,7 +69,7 @@ async def _run(proxy: Proxy, listen: tuple[str, int], target: tuple[str, int]) -
     _say(f"listening on {host}:{port}, relaying to {target[0]}:{target[1]}")
     await ended.wait()
     await proxy.stop()
-    _say(f"{proxy.messages} messages")
+    _say(f"relayed {proxy.messages} messages")
 
 
 def _say(line: str) -> None:

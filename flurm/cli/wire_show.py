@@ -18,14 +18,18 @@ from protocol.schema import Field, Record
 @click.command(name="show")
 @click.argument("message")
 @click.option("--version", "release", default=versions.name(versions.NEWEST), show_default=True,
-              help="Release, e.g. 24.11, or `all`.")  # fmt: skip
-@click.option("--source", is_flag=True, help="Print the code that reads and writes it.")
+              help="Slurm release whose layout to show, e.g. 24.11, or `all`.")  # fmt: skip
+@click.option("--source", is_flag=True, help="Also print the generated code that encodes and decodes the message.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(message: str, release: str, source: bool, as_json: bool) -> None:
-    """Show the fields of MESSAGE in the order of their bytes.
+    """Show the fields of a Slurm protocol message in wire order.
 
-    MESSAGE is a name (REQUEST_JOB_INFO), a number (2003) or a nested structure (JobInfo). A field that has bounds
-    stands in this place from the first to the last release named.
+    MESSAGE is a type name (REQUEST_JOB_INFO), a type number (2003) or a nested structure (JobInfo). The releases column
+    marks fields that have this position only in some Slurm releases.
+
+    \b
+    Example:
+      flurm wire show --version 24.11 REQUEST_JOB_INFO
     """
     version = _version(release)
     try:
@@ -35,7 +39,7 @@ def command(message: str, release: str, source: bool, as_json: bool) -> None:
     first, last = subject.bounds
     if version is not None and not first <= version <= last:
         where = f"{versions.name(first)} to {versions.name(last)}"
-        raise click.ClickException(f"{subject.name} does not exist in {release}, but from {where}")
+        raise click.ClickException(f"{subject.name} does not exist in {release}; it exists from Slurm {where}")
     if as_json:
         click.echo(json.dumps(_plain(subject, version, source), indent=2))
         return
@@ -54,13 +58,13 @@ def _version(release: str) -> int | None:
         return versions.by_name(release)
     except KeyError as error:
         names = ", ".join(versions.name(one) for one in versions.Version)
-        raise click.UsageError(f"no release {release!r}; there are {names} and all") from error
+        raise click.UsageError(f"unknown Slurm release {release!r}; expected one of {names} or all") from error
 
 
 def _title(subject: Subject, release: str) -> str:
     name = subject.name if subject.number is None else f"{subject.name} ({subject.number})"
     if not subject.known:
-        return f"{name}: no layout here"
+        return f"{name}: FLURM has no layout for this message type"
     if subject.record is None:
         return f"{name}: empty body"
     where = "all releases" if release == "all" else release
@@ -70,7 +74,7 @@ def _title(subject: Subject, release: str) -> str:
 
 def _print_rows(found: list[Row]) -> None:
     if not found:
-        click.echo("  nothing in this version")
+        click.echo("  no fields in this version")
         return
     cells = [("  " * row.depth + row.name, row.type, row.bounds, row.means, row.unit) for row in found]
     named = [cell for cell, row in zip(cells, found, strict=True) if row.type]

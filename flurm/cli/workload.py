@@ -27,12 +27,14 @@ def replay(path: Path, config_path: Path | None, shares_text: str) -> None:
     except ConfigError as error:
         raise click.ClickException(str(error)) from error
     except KeyError as error:
-        raise click.ClickException(f"no package here has a scheduler plugin {error}") from error
+        raise click.ClickException(f"scheduler plugin {error} is not installed") from error
     shares, known = {}, {name for each in trace for name in (each.user, each.account)}
     for word in filter(None, lowered(shares_text).split(",")):
         if (found := re.fullmatch(r"(.+)=([0-9]{1,9})", word)) is None or found[1] not in known:
-            raise click.UsageError(f"--shares {word}: expected NAME=NUMBER, of a user or an account of the workload")
+            raise click.UsageError(
+                f"--shares {word}: expected NAME=NUMBER, where NAME is a user or account in the workload"
+            )
         shares[found[1]] = int(found[2])
-    click.echo(f"workload     {len(trace)} jobs" + f", without {left_out} that ran for no time" * bool(left_out))
+    click.echo(f"workload     {len(trace)} jobs" + f", excluding {left_out} with no run time" * bool(left_out))
     for line in trial(config, trace, policies, shares):
         click.echo(line)

@@ -28,11 +28,11 @@ class Accounting:
 
     def _keeper(self) -> Embedded:
         if not isinstance(keeper := self._system.env.accounts, Embedded):
-            raise Refused("AccountingStorageType says that nothing is kept")
+            raise Refused("the controllers do not store accounting data with this AccountingStorageType")
         return keeper
 
     def status(self) -> dict[str, object]:
-        """Return the fault of this controller's history store, if any, and whether it is being rebuilt."""
+        """Return the current error of the accounting database, if any, and whether it is being rebuilt."""
         if (keeper := self._system.env.accounts) is None:
             return {"fault": None, "rebuilding": False}
         books = keeper.books
@@ -40,7 +40,7 @@ class Accounting:
         return {"fault": None if fault == books.long_work else fault, "rebuilding": rebuilding}
 
     def repair_history(self) -> None:
-        """Start replacing this controller's history store with a copy of another controller's."""
+        """Start replacing this controller's accounting history with a copy from another controller."""
         try:
             self._keeper().repair_history()
         except (Away, StorageError) as error:
@@ -49,7 +49,7 @@ class Accounting:
     def audit(
         self, since_s: int = 0, uid: int | None = None, target: str | None = None, last: int = 100
     ) -> list[dict[str, object]]:
-        """The last lines of the audit trail; one without an origin is from a console, or the controller's own."""
+        """Return the newest audit log entries. Entries without an origin come from the console or controller."""
         keeper = self._keeper()
         records = keeper.query("audit", (since_s, uid, target, last), Draft(keeper.registry()))
         found = [msgspec.structs.asdict(each) for each in records]

@@ -42,7 +42,11 @@ def compared(ahead_s: Mapping[str, float], own: str, away: Container[str] = ()) 
         for name, by_s in off_s.items()
         if name not in away
     ]
-    warning = f"{', and '.join(said)}: the leader's dates all jobs, so keep the time by NTP" if said else ""
+    warning = (
+        f"{', and '.join(said)}: job times come from the leader's clock, so synchronize all controllers with NTP"
+        if said
+        else ""
+    )
     return Clocks(warning, max(0, off_s.get(own, 0)))
 
 
@@ -89,7 +93,9 @@ class ClockWatch:
         for name in most:
             is_too_soon = time.monotonic() < self._handed_over_s.get(name, -math.inf) + HAND_OVER_AGAIN_S
             if name in published.members.voters and name not in self._away and not is_too_soon:
-                log.warning("most controllers have another time: one of them shall lead", controller=name)
+                log.warning(
+                    "the leader's clock differs from most controllers' clocks; transferring leadership", controller=name
+                )
                 if Members(self._system).hand_over(HAND_OVER_S, name):
                     self._handed_over_s[name] = time.monotonic()
                     return
@@ -106,7 +112,7 @@ class ClockWatch:
         if found.warning and not published.clocks.warning:
             log.warning("the controllers' clocks differ", how=found.warning)
         elif published.clocks.warning and not found.warning:
-            log.info("the clocks of the controllers that answer agree again")
+            log.info("the clocks of all reachable controllers agree again")
         published.clocks = found
 
 

@@ -28,12 +28,11 @@ class Consensus:
         return "<Consensus: status, cluster_status, transfer_leadership, force_election, add_member, remove_member>"
 
     def status(self) -> dict[str, Any]:
-        """This controller: role, term, leader, and how far the log is committed and durable."""
+        """Return this controller's Raft role, term, leader, and committed and durable log indexes."""
         return plain(self._members.status())
 
     def cluster_status(self) -> dict[str, Any]:
-        """All members: who leads, who votes, how far each one is, its release, and the state machine's versions: those
-        that it can do, and the one in force."""
+        """Return the role, replication progress, release and state machine versions of every controller."""
         status = self._members.status()
         leads = status.leader == status.member
         names = tuple(sorted(status.configuration.members))
@@ -60,24 +59,28 @@ class Consensus:
             "members": [
                 _member_row(name, status) | _about(about[name]) | {"configuration": configured[name]} for name in names
             ],
-            **({} if leads or not status.leader else {"note": "only the leader knows how far the others are: ask it"}),
+            **(
+                {}
+                if leads or not status.leader
+                else {"note": "run this command on the leader to see the replication progress of each controller"}
+            ),
         }
 
     def transfer_leadership(self, to: str | None = None) -> str:
-        """Hand leadership over to a member, or to whoever is best fit to lead."""
+        """Transfer leadership to the named controller, or to one that the leader chooses."""
         return self._change(lambda: self._leads(self._members.transfer(to)))
 
     def force_election(self) -> str:
-        """Have this controller stand for election now, whoever leads."""
+        """Make this controller start a leader election, even if there is a leader."""
         return self._change(lambda: self._leads(self._members.take_over()))
 
     def add_member(self, name: str, address: str) -> str:
-        """Take a controller in: it gets the log first, then it votes. `address` is host:port of its raft_port."""
-        return self._change(lambda: f"{self._members.add(name, address)} is a member")
+        """Add a controller to the cluster. `address` is its host:raft_port."""
+        return self._change(lambda: f"{self._members.add(name, address)} is now a member of the cluster")
 
     def remove_member(self, name: str) -> str:
-        """Let a controller go."""
-        return self._change(lambda: f"{self._members.remove(name)} is no member any more")
+        """Remove a controller from the cluster."""
+        return self._change(lambda: f"{self._members.remove(name)} was removed from the cluster")
 
     @property
     def _members(self) -> Members:
@@ -90,7 +93,13 @@ class Consensus:
     def _leads(self, member: str) -> str:
         voters = self._system.env.published.members.voters
         majority = outvoting(member, Configurations(self._system.env).keys_of(voters), voters)
-        return f"{member} leads" + (f", and hands over again: {', '.join(majority)} have another key" * bool(majority))
+        return f"{member} is the leader" + (
+            (
+                ", but will transfer leadership again because its authentication key differs from that of "
+                f"{', '.join(majority)}"
+            )
+            * bool(majority)
+        )
 
     def _change(self, change: Callable[[], str]) -> str:
         try:
@@ -100,16 +109,16 @@ class Consensus:
 
 
 _OTHER_KEY = (
-    "the key of {} is not this controller's, and nodes and clients refuse a leader that has not theirs: give all the "
-    "same, and restart those that had another"
+    "the authentication key of {} differs from this controller's, and nodes and clients reject a leader with the "
+    "wrong key: install the same key on all controllers, and restart those whose key changed"
 )
 _OUTSIDE = (
-    "in `controllers` and no member: {}. Add each, or stop it and take it out there; one that has run on through a "
-    "restore is a second cluster on the same nodes"
+    "listed in `controllers` but not a cluster member: {}. Add each with `flurm cluster add`, or stop it and remove "
+    "it from the list. A controller that kept running during a restore acts as a second cluster on the same nodes"
 )
 _DIFFERING = (
-    "the configuration files of {} are not what the cluster runs: make them what the others have, then "
-    "`scontrol reconfigure`. Where they are the same already, the log there says why they are not followed"
+    "the configuration files of {} differ from the cluster's active configuration: copy the files from another "
+    "controller, then run `scontrol reconfigure`. If the files already match, check that controller's log"
 )
 
 

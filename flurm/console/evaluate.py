@@ -32,7 +32,7 @@ STOP_S = 1.0
 MAX_LEFT_BEHIND = 4
 MAX_SESSIONS = 16
 MAX_OUTPUT = 1 << 20
-PURPOSE = "evaluates on the console"
+PURPOSE = "evaluates a console expression"
 
 
 class Outcome(msgspec.Struct):
@@ -65,7 +65,10 @@ class Evaluator:
         with self._guard:
             self._left_behind = [thread for thread in self._left_behind if thread.is_alive()]
             if len(self._left_behind) >= MAX_LEFT_BEHIND:
-                return Outcome(error=f"{MAX_LEFT_BEHIND} expressions that never ended still run; nothing more is begun")
+                return Outcome(
+                    error=f"the console cannot evaluate more input while {MAX_LEFT_BEHIND} timed-out expressions are "
+                    "still running"
+                )
         run = _Run(statements, value, self.namespace(session))
         if run.wait(max(0.1, min(timeout_s, MAX_TIMEOUT_S))):
             return run.outcome

@@ -68,24 +68,24 @@ class Fleet:
         return "<Fleet: about_all, run>"
 
     def about_all(self, names: Iterable[str]) -> dict[str, About | None]:
-        """What each of these controllers runs; None of those that do not say so soon."""
+        """Return release information for each named controller, or None for those that time out."""
         names = list(names)
-        with pool("asks the controllers what they run", max(len(names), 1)) as asking:
+        with pool("queries the release of each controller", max(len(names), 1)) as asking:
             return dict(zip(names, asking.map(self.about, names), strict=True))
 
     def about(self, member: str) -> About | None:
-        """What a controller runs; None where it does not say so soon."""
+        """Return release information for one controller, or None if it times out."""
         try:
             return self.ask(member, Order("about"), ABOUT_S).about
         except Refused:
             return None
 
     def ask(self, member: str, order: Order, timeout_s: float = WORK_S) -> Outcome:
-        """Have a controller carry out an order. Raises Refused with what it says, or why it says nothing."""
+        """Send an upgrade request to a controller. Raises Refused if it fails or gets no reply."""
         if member == self._member:
             outcome = self._carry_out(order)
         elif self._peers is None:
-            raise Refused(f"{member} is no member: this controller is alone")
+            raise Refused(f"{member} is not a member: this cluster has only one controller")
         else:
             try:
                 outcome = _outcomes.decode(self._peers.call(member, CALL, _encoder.encode(order), timeout_s))
@@ -96,13 +96,15 @@ class Fleet:
         return outcome
 
     def run(self, member: str, what: str, where: str = "") -> str:
-        """Have a controller `check` a release, `upgrade` to it, name the one `before`, or `rollback` to that."""
+        """Run "check", "upgrade", "rollback" or "before" (get the previous release) on a controller."""
         return self.ask(member, Order(what, where)).said
 
     def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
-        """Another controller asks; answered from a thread of its own."""
+        """Handle another controller's upgrade request in a background thread (internal)."""
         order = _orders.decode(payload)
-        helper("tells or changes the release", lambda: answer(_encoder.encode(self._carry_out(order)))).start()
+        helper(
+            "handles a release query or upgrade request", lambda: answer(_encoder.encode(self._carry_out(order)))
+        ).start()
 
     def _carry_out(self, order: Order) -> Outcome:
         releases = Releases(self._system)
@@ -120,7 +122,9 @@ class Fleet:
                     return Outcome(releases.rollback())
         except UpgradeFailed as error:
             return Outcome(error=str(error))
-        return Outcome(error=f"this controller cannot {order.what}: is it of an older release?")
+        return Outcome(
+            error=f"this controller does not support the upgrade request '{order.what}'; it may run an older release"
+        )
 
     def _about(self, releases: Releases) -> About:
         published = self._system.env.published

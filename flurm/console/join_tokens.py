@@ -37,9 +37,12 @@ class JoinTokens:
         return "<JoinTokens: create, list, revoke>"
 
     def create(self, ttl_s: int = 3600, uses: int = 1) -> str:
-        """A new token: so many nodes may join with it, for so many seconds. Who has it can get the cluster's key."""
+        """Create a join token with which `uses` nodes can obtain the cluster key within `ttl_s` seconds."""
         if not 0 < ttl_s <= LONGEST_S or not 0 < uses <= MOST_USES:
-            raise Refused(f"expected 1 to {LONGEST_S} seconds and 1 to {MOST_USES} nodes, found {ttl_s} and {uses}")
+            raise Refused(
+                f"join token: expected 1 to {LONGEST_S} seconds and 1 to {MOST_USES} uses, found {ttl_s} seconds and "
+                f"{uses} uses"
+            )
         door, config = self._door(), self._system.env.config
         now_s = int(time.time())
         made = c.CreateJoinToken(
@@ -59,7 +62,7 @@ class JoinTokens:
         return tokens.seal(door.key, claims, now_s)
 
     def list(self) -> list[dict[str, Any]]:
-        """Every token that still counts: its id, until when, for how many more nodes, and who has joined with it."""
+        """List unexpired join tokens with their remaining uses and the nodes that used them."""
         cluster: Cluster = self._system.env.published.cluster
         now_s = time.time()
         return [
@@ -75,20 +78,21 @@ class JoinTokens:
         ]
 
     def revoke(self, token: str) -> str:
-        """Let nobody join with this token (its id) any more; nodes that joined with it stay."""
+        """Revoke a join token by its ID. Nodes that have already joined stay in the cluster."""
         self._carry_out(c.RevokeJoinToken(now_s=int(time.time()), user_id=0, id=token))
-        return f"nobody joins with {token} any more"
+        return f"join token {token} was revoked"
 
     def _door(self) -> JoinDoor:
         door: JoinDoor | None = self._system.env.join_door
         if door is None:
-            raise Refused("nodes cannot join with tokens: set join_port on every controller, and restart them")
+            raise Refused("join tokens are disabled: set join_port on every controller, and restart them")
         return door
 
     def _carry_out(self, command: c.AnyCommand) -> None:
         if not self._system.env.published.in_charge:
             raise Refused(
-                f"this controller does not lead: do it on {self._system.env.published.leader or 'the leader'}"
+                "this controller is not the leader: run the command on "
+                f"{self._system.env.published.leader or 'the leader'}"
             )
         reply = self._system.call(JOB_MANAGER, m.Request(command), CALL_S)
         if isinstance(reply, Rejected):

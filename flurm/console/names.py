@@ -89,7 +89,7 @@ class ClusterCalls(Part):
     """The controller as a whole."""
 
     def status(self) -> dict[str, Any]:
-        """How the controller and its cluster are."""
+        """Return the controller's health and the number of nodes and jobs."""
         config = self._system.env.config
         health = self._system.call("flurm_health_checker", "health", CALL_S)
         jobs, nodes = health["jobs"], health["nodes"]
@@ -100,30 +100,30 @@ class ClusterCalls(Part):
             "pid": os.getpid(),
             "consensus": health["consensus"],
             "takes_jobs": "yes" if self._cluster.closed is None else f"no: {self._cluster.closed}",
-            "nodes": f"{nodes['up']} up, {nodes['down']} down, {nodes['total']} in all",
+            "nodes": f"{nodes['up']} up, {nodes['down']} down, {nodes['total']} total",
             "jobs": f"{jobs['running']} running, {jobs['pending']} pending",
         }
 
     def drain(self, reason: str = "drained") -> str:
-        """Take no new jobs; those that wait or run go on. `resume()` ends it."""
+        """Reject new jobs until `resume()` is called. Pending and running jobs are not affected."""
         try:
             by = f"{reason} (by {getpass.getuser()})"
         except (KeyError, OSError):  # no name
             by = f"{reason} (by uid {os.getuid()})"
         self._carry_out(c.CloseQueue(now_s=self._now_s(), user_id=0, reason=by))
-        return f"no new jobs are taken: {by}"
+        return f"the cluster now rejects new jobs: {by}"
 
     def resume(self) -> str:
-        """Take new jobs again."""
+        """Accept new jobs again after `drain()`."""
         self._carry_out(c.OpenQueue(now_s=self._now_s(), user_id=0))
-        return "new jobs are taken"
+        return "the cluster now accepts new jobs"
 
     def version(self) -> str:
-        """The version of the release that runs."""
+        """Return the version of the running release."""
         return self._system.env.release
 
     def state(self) -> Cluster:
-        """The published cluster state, an immutable value."""
+        """Return an immutable snapshot of the cluster state."""
         return self._cluster
 
 
@@ -131,26 +131,26 @@ class Scheduler(Part):
     """The scheduler engine."""
 
     def status(self) -> dict[str, Any]:
-        """The plugin in use and the figures of its cycles."""
+        """Return the active scheduler plugin and its cycle statistics."""
         status, published = plain(self._system.call(SCHEDULER, "status", CALL_S)), self._system.env.published
         if not published.in_charge:
-            status["note"] = f"only the leader plans: ask {published.leader or 'it'}"
+            status["note"] = f"only the leader schedules jobs: run this command on {published.leader or 'the leader'}"
         return status
 
     def run_cycle(self) -> dict[str, Any]:
-        """Plan now, whether anything changed or not."""
+        """Run a scheduling cycle now."""
         if not (published := self._system.env.published).in_charge:
-            raise Refused(f"this controller does not lead: do it on {published.leader or 'the leader'}")
+            raise Refused(f"this controller is not the leader: run the command on {published.leader or 'the leader'}")
         return plain(self._system.call(SCHEDULER, m.RunCycle(), CYCLE_S))
 
     def timetable(self, days: float = 1) -> dict[str, Any]:
-        """What would run when, if no job came and each ran to its time limit."""
+        """Forecast the schedule, assuming that no new jobs arrive and all jobs run to their time limits."""
         env = self._system.env
         policies = policies_of(env.config.scheduler_plugins, env.scheduler_plugins)
         return timetable(self._cluster, self._now_s(), days, policies, env.config.fair_share_dampening_factor)
 
     def debug_job(self, job_id: int | str) -> str:
-        """Why a job waits, from the data that decides it; a task is named by a text, "12_3"."""
+        """Explain why a job is pending. Pass an array task as a string, such as "12_3"."""
         cluster = self._cluster
         job = _named(cluster, job_id)
         if job is None:
@@ -162,10 +162,10 @@ class JobManagerCalls(Part):
     """Jobs."""
 
     def list_jobs(self, state: str | None = None, limit: int = MOST_JOBS) -> list[dict[str, Any]]:
-        """Jobs, newest first: `list_jobs("RUNNING")`, `list_jobs(limit=10)`."""
+        """List jobs, newest first, for example `list_jobs("RUNNING")` or `list_jobs(limit=10)`."""
         if state is not None and state.upper() not in JobState.__members__:
             known = ", ".join(JobState.__members__)
-            raise Refused(f"no job state {state}; there are {known}")
+            raise Refused(f"unknown job state {state}; expected one of {known}")
         rows = []
         for job_id in sorted(self._cluster.jobs, reverse=True):
             job = self._cluster.jobs[job_id]
@@ -176,12 +176,12 @@ class JobManagerCalls(Part):
         return rows
 
     def queue(self, limit: int = MOST_JOBS) -> list[dict[str, Any]]:
-        """Jobs that run, then those that wait by their priority, then those that have ended, the last first."""
+        """List running jobs, then pending jobs by priority, then finished jobs with the newest first."""
         now_s = self._now_s()
         return [_queue_row(job, now_s) for job in heapq.nsmallest(limit, self._cluster.jobs.values(), key=_place)]
 
     def job(self, job_id: int | str) -> Job:
-        """The record of one job, or of a task: `job("12_3")`."""
+        """Return the record of a job or array task, for example `job("12_3")`."""
         found = _named(self._cluster, job_id)
         if found is None:
             raise Refused(f"there is no job {job_id}")
@@ -192,7 +192,7 @@ class Health(Part):
     """The health checker."""
 
     def check(self) -> dict[str, Any]:
-        """What /health shows, checked now."""
+        """Run the health check and return the result that /health reports."""
         return plain(self._system.call("flurm_health_checker", "health", CALL_S))
 
 
@@ -200,18 +200,18 @@ class Log(Part):
     """What is logged."""
 
     def set_primary_config(self, key: str, value: str) -> str:
-        """`set_primary_config("level", "debug")`: log from this level on."""
+        """Set the global log level in Erlang style: `set_primary_config("level", "debug")`."""
         if key != "level":
-            raise Refused(f"only the level can be set, not {key}")
+            raise Refused(f"unknown logger setting {key}; only level can be set")
         return self.set_level(value)
 
     def set_level(self, level: str) -> str:
-        """Log from this level on: debug, info, warning, error, critical."""
+        """Set the global log level to debug, info, warning, error or critical."""
         LEVELS.set(level)
         return self.levels()
 
     def set_module_level(self, module: str, level: str | None) -> str:
-        """Log from this level on for one module (`flurm_consensus`, `actors.net`, ...); None: as the rest."""
+        """Set the log level of one process or Python module. None resets it to the global level."""
         name = _python_module(self._system, module)
         if name not in LEVELS.modules and not _module_exists(name):
             raise Refused(
@@ -222,7 +222,7 @@ class Log(Part):
         return self.levels()
 
     def levels(self) -> str:
-        """The levels in force."""
+        """Show the global log level and the levels of individual modules."""
         return str(LEVELS)
 
 
@@ -288,7 +288,13 @@ def _queue_row(job: Job, now_s: int) -> dict[str, Any]:
 
 
 def _help(names: dict[str, Any]) -> str:
-    lines = ["Python, with these names (and the documented spelling, flurm_scheduler:status().):", ""]
+    lines = [
+        (
+            "The console evaluates Python, and also Erlang-style calls such as `flurm_scheduler:status().` Available "
+            "functions:"
+        ),
+        "",
+    ]
     for name, value in names.items():
         if isinstance(
             value, Part | Accounting | Backups | Consensus | Fleet | JoinTokens | Releases | Sys | Recon | Observer

@@ -29,13 +29,13 @@ class NodeManagerCalls(Part):
     """Nodes."""
 
     def list_nodes(self) -> list[dict[str, Any]]:
-        """Every node: state, CPUs and memory in use, why it is out of service."""
+        """List the nodes with their state, allocated CPUs and memory, and down or drain reason."""
         cluster = self._cluster
         marks = marks_of(cluster)
         return [_node_row(cluster.nodes[name], marks.get(name, 0)) for name in cluster.node_order]
 
     def available_resources(self) -> dict[str, Any]:
-        """What a job outside of reservations could get right now: free cores, memory and GPUs, node by node."""
+        """Return the free CPUs, memory and GPUs outside reservations, in total and per node."""
         cluster = self._cluster
         free = _unreserved(cluster)
         rows = [_free_row(free, index) for index in bits_of(free.usable)]
@@ -50,48 +50,54 @@ class NodeManagerCalls(Part):
         }
 
     def register_test(self, name: str) -> str:
-        """Ask a node daemon to register, step by step, and say where it fails and what to do."""
+        """Ask a node daemon to register, and report which step fails."""
         cluster = self._cluster
         node = cluster.nodes.get(name)
         if node is None and ("[" in name or "," in name):
-            raise Refused(f"{name} is a list: name one node at a time")
+            raise Refused(f"{name} is a node list; specify one node at a time")
         if node is None:
             near = difflib.get_close_matches(name, cluster.nodes, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             raise Refused(f"no node {name} is configured{hint}")
         if node.state is NodeState.FUTURE:
-            return f"{name} is a FUTURE node: `scontrol update nodename={name} state=resume` once it is there."
+            return f"{name} is a FUTURE node: run `scontrol update nodename={name} state=resume` once it is installed."
         if node.is_off:
-            return f"{name} is powered down: `scontrol update nodename={name} state=power_up` sends for it."
+            return f"{name} is powered down: run `scontrol update nodename={name} state=power_up` to power it up."
         said = [f"{name} is configured at {node.address or node.hostname or name}, port {node.port}."]
         answers: list[agent.Sent] = []
         before_s = self._system.env.published.registered_s.get(name)
         agent.carry_out(agent.Task(agent.Kind.REGISTER, name), 0, cluster, self._system.env, answers.append)
         if not answers[0].done:
-            said += f"It does not answer: {answers[0].error}.", _advice_for_a_silent(node)
+            said += f"The node daemon does not answer: {answers[0].error}.", _advice_for_a_silent(node)
         else:
-            said.append(f"It answers, and was asked to register ({answers[0].duration_us / 1000:.1f} ms).")
+            said.append(f"The node daemon answered the request to register ({answers[0].duration_us / 1000:.1f} ms).")
             said.append(self._await_registration(name, before_s))
             node = self._cluster.nodes.get(name, node)
             state = _state(node, marks_of(self._cluster).get(name, 0))
-            said.append(f"The controller has it as {state}{f': {node.reason}' if node.reason else ''}.")
+            said.append(f"The node's state is {state}{f': {node.reason}' if node.reason else ''}.")
         doubt = self._system.env.failures.lasting().get("nodes", "")
-        return "\n".join([*said, f"Within the last minute: {doubt}."] if doubt.startswith(f"{name}: ") else said)
+        return "\n".join(
+            [*said, f"Problem reported within the last minute: {doubt}."] if doubt.startswith(f"{name}: ") else said
+        )
 
     def _await_registration(self, name: str, before_s: float | None) -> str:
         """The daemon registers by a connection of its own, which may fail where the question has not."""
         published, deadline_s = self._system.env.published, time.monotonic() + REGISTERS_S
         if not published.in_charge:
-            return f"Whether it registers shows on the controller that leads ({published.leader or 'none does'})."
+            return (
+                "To see whether the node registers, run this command on the leader "
+                f"({published.leader or 'none is elected'})."
+            )
         while published.registered_s.get(name) == before_s:
             if time.monotonic() > deadline_s:
                 return (
-                    f"No registration has come in {REGISTERS_S:.0f} s: it may not reach the controller, or be another "
-                    "node's daemon. See its log, and `flurm doctor` on both hosts."
+                    f"No registration arrived within {REGISTERS_S:.0f} s. The daemon may be unable to reach the "
+                    "controller, or may be running under another node name. Check its log, and run `flurm doctor` on "
+                    "both hosts."
                 )
             time.sleep(POLL_S)
         time.sleep(POLL_S)  # for what follows from it to be committed
-        return "It has registered."
+        return "The node has registered."
 
 
 def _unreserved(cluster: Cluster) -> Free:
@@ -117,9 +123,12 @@ def _free_row(free: Free, index: int) -> dict[str, Any]:
 
 
 def _advice_for_a_silent(node: Node) -> str:
-    ask = "Is flurmd or slurmd running there, does the name resolve, is the port open, is munge.key the same?"
+    ask = (
+        "Check that flurmd or slurmd is running on the node, its name resolves, its port is open, and it has the same "
+        "munge.key."
+    )
     is_booting = node.flags & (NodeFlag.POWERING_UP | NodeFlag.REBOOT_ISSUED)
-    return f"It may still be booting. {ask}" if is_booting else ask
+    return f"The node may still be booting. {ask}" if is_booting else ask
 
 
 def _state(node: Node, marks: int) -> str:

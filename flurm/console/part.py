@@ -32,7 +32,7 @@ class Part:
     def _carry_out(self, command: c.AnyCommand) -> Any:
         published, own = self._system.env.published, self._system.env.config.member_name
         if not published.has_vote(own):
-            raise Refused(f"{own} is no member of the cluster: do it on one that is")
+            raise Refused(f"{own} is not a member of the cluster: run the command on a controller that is a member")
         try:
             reply = proposals.propose(self._system, command, lambda: published.is_alone)
         except proposals.Unconfirmed as error:

@@ -39,19 +39,19 @@ class Sys:
         self._system = system
 
     def get_state(self, name: str) -> Any:
-        """The state of a process."""
+        """Return the state of an internal process."""
         return debug.get_state(self._system, find(self._system, name).pid)
 
     def replace_state(self, name: str, change: Callable[[Any], Any]) -> Any:
-        """Put `change(state)` in the place of a process's state."""
+        """Replace the state of an internal process with `change(state)`."""
         return debug.replace_state(self._system, find(self._system, name).pid, change)
 
     def get_status(self, name: str) -> Any:
-        """The state as the process shows it."""
+        """Return the status of an internal process, with a summary of its state."""
         return debug.get_status(self._system, find(self._system, name).pid)
 
     def statistics(self, name: str) -> Any:
-        """Messages in and out of a process since the first time this was asked."""
+        """Return the message counts of a process. The first call starts counting."""
         pid = find(self._system, name).pid
         found = debug.get_statistics(self._system, pid)
         if found is None:
@@ -59,22 +59,22 @@ class Sys:
         return found
 
     def log(self, name: str, size: int = 20) -> list[str]:
-        """Keep the last `size` messages of a process from now on (0: none); those kept so far."""
+        """Return the recorded messages of a process, and record its last `size` from now on (0 stops)."""
         pid = find(self._system, name).pid
         kept = debug.get_log(self._system, pid)
         debug.log(self._system, pid, size)
         return [describe_event(each) for each in kept]
 
     def trace(self, name: str, on: bool = True) -> None:
-        """Write every message of a process to the daemon's log; `flurm trace` shows them here."""
+        """Turn logging of a process's messages on or off. `flurm trace` prints them to a terminal instead."""
         debug.trace(self._system, find(self._system, name).pid, on)
 
     def suspend(self, name: str) -> None:
-        """Let messages to a process wait until `resume`."""
+        """Suspend an internal process. Its messages are queued until `sys.resume` is called."""
         debug.suspend(self._system, find(self._system, name).pid)
 
     def resume(self, name: str) -> None:
-        """Let a suspended process go on."""
+        """Resume a suspended internal process."""
         debug.resume(self._system, find(self._system, name).pid)
 
 
@@ -88,15 +88,15 @@ class Recon:
         self._system = system
 
     def proc_count(self, attribute: str = "mailbox", most: int = 10) -> list[dict[str, Any]]:
-        """The processes with most of something: memory, mailbox, handled, cpu_s."""
+        """List the top processes by "memory", "mailbox", "handled" or "cpu_s"."""
         attribute = self._ALIASES.get(attribute, attribute)
         if attribute not in self.SORTED_BY:
-            raise LookupError(f"processes cannot be sorted by {attribute}; by {', '.join(self.SORTED_BY)}")
+            raise LookupError(f"processes cannot be sorted by {attribute}; expected one of {', '.join(self.SORTED_BY)}")
         ranked = sorted(self.processes(), key=lambda row: row[attribute], reverse=True)[:most]
         return [{key: row[key] for key in ("process", "pid", attribute)} for row in ranked]
 
     def processes(self) -> list[dict[str, Any]]:
-        """Every process: mailbox, messages handled, CPU seconds, bytes of its state."""
+        """List all internal processes with their queued and handled messages, CPU time and memory."""
         cpu_s = _cpu_by_thread()
         return [
             {
@@ -113,7 +113,7 @@ class Recon:
         ]
 
     def info(self, name: str) -> dict[str, Any]:
-        """One process: its state, its code, its links, and its last messages where they are kept (`sys.log`)."""
+        """Return the state, module, links and recorded messages (see `sys.log`) of one process."""
         process = find(self._system, name)
         status = debug.get_status(self._system, process.pid)
         return {
@@ -192,5 +192,5 @@ class Observer:
     """The observer is a terminal application of its own."""
 
     def start(self) -> str:
-        """Where to find it."""
-        return "Run `flurm observer` in another terminal; `flurm tree --watch` shows the tree alone."
+        """Explain how to start the observer, a terminal UI."""
+        return "Run `flurm observer` in another terminal, or `flurm tree --watch` for only the supervision tree."

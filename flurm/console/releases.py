@@ -46,16 +46,23 @@ class Releases:
         self._home = Path(system.env.config.state_dir) / DIRECTORY
 
     def versions(self) -> list[dict[str, Any]]:
-        """The release that runs, the one before, and those that lie ready in the state directory."""
+        """List the running, previous and available releases."""
         installed = _installed()
-        at_the_start = "as installed; a restart of the daemon runs this"
+        at_the_start = "installed package (used after a restart)"
         rows = [
             {
                 "version": each.version,
                 "state": "runs" if number == 0 else "before",
                 "since": time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(each.since_s)),
                 "zone": time.strftime("%z", time.localtime(each.since_s)),
-                "from": str(each.directory or (at_the_start if each.version == installed else "as it was installed")),
+                "from": str(
+                    each.directory
+                    or (
+                        at_the_start
+                        if each.version == installed
+                        else "package that was installed when the controller started"
+                    )
+                ),
             }
             for number, each in enumerate(self._upgrader.generations)
         ]
@@ -67,48 +74,48 @@ class Releases:
                     "state": "installed",
                     "since": "",
                     "zone": "",
-                    "from": "a restart of the daemon runs this",
+                    "from": "installed package (used after a restart)",
                 }
             )
         for path in sorted(self._home.glob("*/release.toml")):
             try:
                 version = read(path.parent).version
             except CodeError:
-                version = path.parent.name + " (not whole)"
+                version = path.parent.name + " (incomplete)"
             if version not in known:
                 rows.append({"version": version, "state": "ready", "since": "", "zone": "", "from": str(path.parent)})
         return rows
 
     def plan(self, where: str) -> list[dict[str, Any]]:
-        """What `upgrade` would do, without doing it. Fails where that would."""
+        """Check an upgrade and return its steps without changing anything."""
         steps = self._upgrader.rehearse(self._in_own_shape(where))
         return [{"do": step.do, "module": step.module, "extra": step.extra} for step in steps]
 
     def upgrade(self, where: str) -> str:
-        """Go to a release: its directory, or its version where it lies in STATE_DIR/releases."""
+        """Upgrade to a release, given as a directory or as a version in STATE_DIR/releases."""
         began_s = time.monotonic()
         snapshot_now(self._system.env)
         generation = self._upgrader.upgrade(self._in_own_shape(where))
         self._clear_copies()
         self._plan_anew()
-        return f"release {generation.version} runs ({(time.monotonic() - began_s) * 1000:.0f} ms)"
+        return f"release {generation.version} is running ({(time.monotonic() - began_s) * 1000:.0f} ms)"
 
     def rollback(self) -> str:
-        """Go back to the release before."""
+        """Roll back to the previous release."""
         began_s = time.monotonic()
         snapshot_now(self._system.env)
         generation = self._upgrader.rollback()
         self._plan_anew()
-        return f"release {generation.version} runs again ({(time.monotonic() - began_s) * 1000:.0f} ms)"
+        return f"release {generation.version} is running again ({(time.monotonic() - began_s) * 1000:.0f} ms)"
 
     def reload(self, module: str) -> str:
-        """Load one module anew from its file."""
+        """Reload one Python module from its source file."""
         said = self._upgrader.reload(nesting.meant(module))
         self._plan_anew()
         return said
 
     def check(self, where: str) -> str:
-        """A release that this controller could go to, or runs: its version, and the digest of its manifest."""
+        """Check that this controller can run a release, and return its version and manifest digest."""
         directory = self._directory(where)
         try:
             version = read(directory).version
@@ -134,7 +141,7 @@ class Releases:
         try:
             self._system.call(SCHEDULER, m.RunCycle(), PLAN_S)
         except OtpError as error:
-            log.warning("no scheduling cycle after the change of code", reason=str(error))
+            log.warning("could not run a scheduling cycle after the code upgrade", reason=str(error))
 
     def _in_own_shape(self, where: str) -> Path:
         """The release's directory, or that of a copy."""
@@ -158,7 +165,7 @@ class Releases:
             if (path / "release.toml").exists():
                 return path.absolute()
         looked_in = ", nor in ".join(map(str, reversed(places)))
-        raise UpgradeFailed(f"there is no release in {looked_in}; `flurm release make` makes one")
+        raise UpgradeFailed(f"there is no release in {looked_in}; create one with `flurm release make`")
 
 
 def _installed() -> str | None:

@@ -35,7 +35,7 @@ class BadExpression(ValueError):
 def parse(typed: str) -> tuple[CodeType | None, CodeType | None]:
     """The statements of `typed` and its last expression, each None where there is none. Raises BadExpression."""
     if len(typed) > MAX_LENGTH:
-        raise BadExpression(f"{len(typed)} characters are more than the limit of {MAX_LENGTH}")
+        raise BadExpression(f"the input has {len(typed)} characters, which exceeds the limit of {MAX_LENGTH}")
     try:
         tree = ast.parse(to_python(typed), "<console>")
         tree = ast.fix_missing_locations(_Guarded().visit(tree))
@@ -46,7 +46,7 @@ def parse(typed: str) -> tuple[CodeType | None, CodeType | None]:
         where = f" (line {error.lineno}, column {error.offset})" if error.lineno else ""
         raise BadExpression(f"{error.msg}{where}") from error
     except (ValueError, RecursionError, MemoryError) as error:
-        raise BadExpression(str(error) or "nested too deeply") from error
+        raise BadExpression(str(error) or "the expression is nested too deeply") from error
     return statements, value
 
 
@@ -88,7 +88,7 @@ class _Guarded(ast.NodeTransformer):
         if name is None:
             return node
         if not isinstance(node.target, ast.Name):
-            raise BadExpression("write x[i] = x[i] * y instead of x[i] *= y here")
+            raise BadExpression("the console does not support x[i] *= y; write x[i] = x[i] * y")
         call = ast.Call(ast.Name(name, ast.Load()), [ast.Name(node.target.id, ast.Load()), node.value], [])
         return ast.copy_location(ast.Assign([node.target], call), node)
 

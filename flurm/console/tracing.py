@@ -41,7 +41,9 @@ class _Put:
     def __call__(self, lost: int, event: Any, _process: str) -> int:
         text = describe_event(event)
         try:
-            self._events.put_nowait((time.monotonic(), f"{text}  ({lost} left out before)" if lost else text))
+            self._events.put_nowait(
+                (time.monotonic(), f"{text}  ({lost} earlier messages omitted from the trace)" if lost else text)
+            )
         except queue.Full:
             return lost + 1
         return 0
@@ -57,7 +59,7 @@ def _lines(system: Any, process: Any, events: queue.Queue[tuple[float, str]], ke
                     break
                 except queue.Empty:
                     if process.exited:
-                        yield f"{process.name or process.pid} has ended: {process.reason}"
+                        yield f"{process.name or process.pid} has exited: {process.reason}"
                         return
                     yield ""
             yield f"{at_s - began_s:10.6f} {(at_s - before_s) * 1000:+10.3f} ms  {text}"

@@ -122,7 +122,7 @@ class ObserverApplication(App[None]):
             if yes:
                 self.run_worker(work, thread=True, group="cancels")
 
-        whose = visible(f"{job['name']}, of {user_name(job['user'])}")[:200]
+        whose = visible(f"{job['name']}, owned by {user_name(job['user'])}")[:200]
         self.push_screen(Question(f"Cancel job {job['id'][:100]} ({whose})?"), answered)
 
     def action_refresh_now(self) -> None:
@@ -136,7 +136,7 @@ class ObserverApplication(App[None]):
     def show(self, seen: Look) -> None:
         """Show what was seen."""
         if seen.error:
-            self.sub_title = f"nothing answers: {seen.error}"
+            self.sub_title = f"cannot query the controller: {seen.error}"
             return
         before = self.before or seen
         rows = rates(before.processes, seen.processes, max(seen.at_s - before.at_s, 0.001))

@@ -45,5 +45,5 @@ def cancel(config: Config, job: str) -> str:
     try:
         configured(config).ask(MessageType.REQUEST_KILL_JOB, KillStep(step_id=nothing, sjob_id=job, signal=_SIGKILL))
     except (Refused, NotSetUp) as error:
-        return f"Job {job} is not cancelled: {error}"
+        return f"Job {job} could not be cancelled: {error}"
     return f"Job {job} is cancelled."

@@ -122,7 +122,7 @@ def test_slurms_commands_see_what_ours_have_done(keeper, release):
         assert ours("-P list problems").stdout == office.does("sacctmgr -P list problems")
         for words in ("add account arts", "modify job jobid=1 set extra=x", "modify user root set comment=x"):
             assert ("or newer" in ours(f"-i {words}").stderr) == ((keeper, release) == ("slurmdbd", "22.05"))
-        assert "fault in FLURM" not in ours("-i modify job jobid=1").stderr
+        assert "internal error in FLURM" not in ours("-i modify job jobid=1").stderr
         script = """
             add resource cad count=40 server=flex
             add resource cad server=flex cluster=testc allowed=50

@@ -92,7 +92,7 @@ def test_the_task_that_is_proposed_is_one_of_the_array(controller):
     ("name", "line"),
     [
         ("12_[7-8]", "of 12"),
-        ("12_5", "Job 12_5 does not wait: it is CANCELLED."),
+        ("12_5", "Job 12_5 is not pending: it is CANCELLED."),
         ("20+1", "of 21"),
         ("30", "of 31"),
     ],
@@ -119,11 +119,13 @@ def test_that_nothing_waits_for_an_unknown_job_is_told(controller, caplog):
 
 
 def test_an_array_that_is_over_is_not_told_by_one_of_its_tasks(controller):
-    assert said(why, "12_[3-5]") == ["Job 12_[3-5] does not wait: of its tasks 1 CANCELLED, 1 COMPLETED, 1 FAILED."]
+    assert said(why, "12_[3-5]") == [
+        "Job 12_[3-5] is not pending: all of its array tasks have ended (1 CANCELLED, 1 COMPLETED, 1 FAILED)."
+    ]
 
 
 @pytest.mark.parametrize(
-    ("name", "line"), [("12_7", "Job 12_7 waits: Priority."), ("30", "Job 30_1 does not wait: it is RUNNING.")]
+    ("name", "line"), [("12_7", "Job 12_7 is pending: Priority."), ("30", "Job 30_1 is not pending: it is RUNNING.")]
 )
 def test_why_tells_reason_or_state_where_slurmctld_has_no_words(controller, monkeypatch, name, line):
     def as_slurmctld(_, __, job):
@@ -137,7 +139,9 @@ def test_why_goes_on_behind_a_job_that_it_cannot_tell_of(controller, monkeypatch
     monkeypatch.setattr(controller, "fetch", refusing(Errno.ESLURM_ACCESS_DENIED))
     result = CliRunner().invoke(why.command, ["99", "12_7", "12_5"], catch_exceptions=False)
     unknown, foreign, own = result.output.splitlines()
-    assert "99" in unknown and "12_7 is another user's" in foreign and "CANCELLED" in own and result.exit_code == 1
+    assert (
+        "99" in unknown and "12_7 belongs to another user" in foreign and "CANCELLED" in own and result.exit_code == 1
+    )
 
 
 def test_a_task_whose_file_is_gone_does_not_hide_the_output_of_the_next(controller, monkeypatch, capsys):

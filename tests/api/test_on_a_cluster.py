@@ -350,7 +350,7 @@ def test_programs_find_our_commands_by_slurms_names(cluster, tmp_path):
     (programs / "squeue").write_text("Slurm's")
     with pytest.raises(subprocess.CalledProcessError) as refused:
         flurm_command("install-links", "--clients", str(programs))
-    assert "is not ours" in refused.value.stderr
+    assert "was not installed by FLURM" in refused.value.stderr
     assert [each.name for each in programs.iterdir()] == ["squeue"]
     for more in (["--force"], []):
         flurm_command("install-links", "--clients", *more, str(programs))

@@ -41,7 +41,7 @@ def test_a_job_that_could_not_be_cancelled_is_said_to_go_on(monkeypatch):
         raise Refused(Errno.ESLURM_IN_STANDBY_MODE)
 
     monkeypatch.setattr(following, "kill", away)
-    assert "job 7 may go on" in CliRunner().invoke(run.command, ["true"]).output
+    assert "job 7 could not be cancelled" in CliRunner().invoke(run.command, ["true"]).output
 
 
 @pytest.mark.parametrize("words", [["wait", "7"], ["logs", "-f", "7"]])
@@ -65,7 +65,7 @@ def test_config_and_help_count_behind_the_options_of_a_job(monkeypatch):
     monkeypatch.setattr(everyday, "cluster", lambda path: asked.append(str(path)) or cluster(path))
     result = CliRunner().invoke(submit.command, ["-J", "a", "--config", "b.toml", "train", "--config", "c.yaml"])
     assert (result.output, asked) == ("Submitted job 7\n", ["b.toml"])
-    assert "Submit COMMAND" in CliRunner().invoke(run.command, ["-J", "a", "--help"]).output
+    assert "Run COMMAND" in CliRunner().invoke(run.command, ["-J", "a", "--help"]).output
 
 
 def test_wait_is_not_short_for_another_option():

@@ -130,7 +130,7 @@ def test_a_cluster_for_tests_needs_no_name_no_home_and_no_short_path():
     with Sandbox(munged=False) as box:
         box.open_to_others(*PYTHON)
         done = box.run([sys.executable, "-c", program], "root", timeout_s=300)
-    assert done == Outcome("54321\nshell\nno new jobs are taken: drained (by uid 54321)\n\n", "", 0)
+    assert done == Outcome("54321\nshell\nthe cluster now rejects new jobs: drained (by uid 54321)\n\n", "", 0)
 
 
 def test_a_cluster_for_tests_needs_neither_root_nor_munge():

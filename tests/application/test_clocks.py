@@ -76,7 +76,7 @@ def test_a_follower_that_is_ahead_is_named_everywhere(tmp_path, monkeypatch):
         systems = {name: each.system for name, each in cluster.controllers.items()}
         place = Place(cluster.controllers["c1"].config_path)
         (found,) = (each for each in doctor.check(place) if "NTP" not in each.text and "keeps" not in each.text)
-        assert f"that of {cluster.hosts['c2']}:" in found.text
+        assert f"the clock of {cluster.hosts['c2']}:" in found.text
         for system in systems.values():
             until(lambda: "clocks" in dict(troubles(system.call("flurm_health_checker", "health", 9))))  # noqa: B023
             assert "the clock of c2 is 200 s ahead" in namespace(system)["consensus"].cluster_status()["warning"]

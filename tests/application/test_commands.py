@@ -128,7 +128,10 @@ def test_a_start_says_that_there_is_no_page_where_another_program_has_its_port(t
         shown = flurm("status", config=config).stdout
         flurm("stop", config=config)
     assert done.returncode == 0, done.stderr
-    assert f"web UI: none, and no metrics: http_port = {port}: Address already in use" in done.stdout
+    assert (
+        f"web UI: unavailable, as are metrics: cannot listen on http_port = {port}: Address already in use"
+        in done.stdout
+    )
     assert f"http_port = {port}: Address already in use" in shown
 
 
@@ -137,7 +140,7 @@ def test_a_start_tells_what_to_type_next_and_that_works(tmp_path):
     config = write_config(tmp_path, embedded_node=True)
     started = flurm("start", "--config", str(config))
     try:
-        address = re.search(r"^page: (http://localhost:\d+/)$", started.stdout, re.M)
+        address = re.search(r"^web UI: (http://localhost:\d+/)$", started.stdout, re.M)
         with urllib.request.urlopen(address[1], timeout=10) as page:
             assert "Jobs" in page.read().decode()
         commands = "set -e\n" + started.stdout.partition("next:\n")[2]
@@ -165,7 +168,7 @@ def test_a_user_of_a_site_is_not_advised_to_start_a_cluster_that_would_take_his_
     (conf := tmp_path / "slurm.conf").write_text(slurm_conf(directory=str(tmp_path)))
     monkeypatch.setenv("SLURM_CONF", str(conf))
     monkeypatch.setattr("flurm.cli.common.is_started", lambda _: False)
-    with pytest.raises(NotRunning, match=f"the cluster of {conf} takes this command on a controller's host"):
+    with pytest.raises(NotRunning, match=f"the cluster in {conf}, run this command on a controller host"):
         ask(load(None, overrides={"state_dir": str(tmp_path / "own")}), "/health")
 
 

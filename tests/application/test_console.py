@@ -49,7 +49,7 @@ def evaluated(config: Path, expression: str) -> str:
         ("flurm_health:check().", "healthy"),
         ("flurm_consensus:status().", "leader"),
         ("flurm_consensus:cluster_status().", "'role': 'leader'"),
-        ("flurm_consensus:force_election().", "leads"),
+        ("flurm_consensus:force_election().", "is the leader"),
         ("flurm_scheduler:status().", "plugin"),
         ("flurm_scheduler:run_cycle().", "duration_us"),
         ("flurm_scheduler:debug_job(12345).", "There is no job 12345."),
@@ -75,7 +75,7 @@ def test_leadership_is_not_handed_to_a_stranger(config):
 def test_a_node_is_asked_to_register_and_an_unknown_one_has_the_nearest_name(config):
     name = json.loads(flurm("nodes", "list", "--json", config=config).stdout)[0]["node"]
     said = flurm("nodes", "register-test", name, config=config).stdout
-    assert "It answers" in said and "It has registered" in said
+    assert "daemon answered" in said and "The node has registered" in said
     wrong = flurm("nodes", "register-test", name + "x", config=config)
     assert (wrong.returncode, f"did you mean {name}?" in wrong.stderr) == (1, True)
     assert "one node at a time" in flurm("nodes", "register-test", "n[1-2]", config=config).stderr
@@ -90,7 +90,7 @@ def test_a_node_that_answers_and_does_not_register_is_not_called_well(tmp_path, 
     monkeypatch.setattr("flurm.console.nodes.REGISTERS_S", 0.05)
     with running(tmp_path) as controller:
         monkeypatch.setattr(names.NodeManagerCalls, "_cluster", World(nodes=1).cluster)
-        assert "No registration has come" in names.NodeManagerCalls(controller.system).register_test("n1")
+        assert "No registration arrived" in names.NodeManagerCalls(controller.system).register_test("n1")
 
 
 def test_a_node_that_is_powered_down_is_not_taken_for_broken(monkeypatch):
@@ -118,11 +118,14 @@ def test_a_job_that_waits_is_explained(config):
 
 @thorough_only
 def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
-    assert "no new jobs are taken: backup" in flurm("drain", "--reason", "backup", config=config).stdout
+    assert "now rejects new jobs: backup" in flurm("drain", "--reason", "backup", config=config).stdout
     refused = flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config)
     assert (refused.returncode, "System submissions disabled" in refused.stderr) == (1, True)
     assert "no: backup" in evaluated(config, "status()")
-    assert "drained     no new jobs are taken until `flurm resume`: backup" in flurm("status", config=config).stdout
+    assert (
+        "drained     new jobs are rejected until you run `flurm resume`; reason: backup"
+        in flurm("status", config=config).stdout
+    )
     assert flurm("resume", config=config).returncode == 0
     assert "drained" not in flurm("status", config=config).stdout
     assert flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config).returncode == 0

@@ -81,7 +81,7 @@ def test_a_silent_node_that_was_told_to_reboot_is_said_to_be_booting(monkeypatch
 
 
 def test_a_controller_that_is_no_member_says_so_rather_than_wait_for_a_leader():
-    with pytest.raises(Refused, match="is no member of the cluster"):
+    with pytest.raises(Refused, match="is not a member of the cluster"):
         console(names.ClusterCalls, Site()).resume()
 
 

@@ -148,7 +148,7 @@ def test_flurm_stop_waits_for_a_flurm_start_whose_controller_has_no_lock_yet(tmp
     finally:
         again = subprocess.run(stopping, check=False, **pipes)
     assert ("waiting" in first, rest, stop.returncode) == (True, "stopped\n", 0)
-    assert "no controller is running" in again.stdout and "takes no jobs yet" not in said
+    assert "no controller is running" in again.stdout and "cannot run jobs yet" not in said
 
 
 @thorough_only

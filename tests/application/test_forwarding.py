@@ -186,7 +186,7 @@ def test_the_console_of_any_controller_drains_and_without_a_majority_says_so_at_
         assert leader.cluster.closed.startswith("backup")
         console["resume"]()
         assert leader.cluster.closed is None
-        with pytest.raises(ConsoleRefused, match="do it on c1"):
+        with pytest.raises(ConsoleRefused, match="run the command on c1"):
             console["scheduler"].run_cycle()
         cluster.controllers["c2"].peering.peers.close()
         until(lambda: system.env.published.is_alone)
@@ -220,7 +220,7 @@ def test_a_controller_with_another_key_is_named_before_it_leads(tmp_path):
     with with_an_odd_key(tmp_path) as cluster:
         status = namespace(cluster.controllers["c1"].system)["consensus"].cluster_status
         until(lambda: [each["configuration"] for each in status()["members"]] == ["same", "same", "OTHER KEY"])
-        until(lambda: "the key of c3 is not this controller's" in status().get("warning", ""))
+        until(lambda: "key of c3 differs from this controller's" in status().get("warning", ""))
 
 
 @pytest.mark.parametrize(
@@ -236,7 +236,7 @@ def test_a_controller_yields_only_to_a_majority_that_has_one_key(keys, majority)
 def test_a_controller_with_another_key_hands_over_also_while_one_of_the_majority_is_dead(tmp_path):
     with with_an_odd_key(tmp_path) as cluster:
         odd = cluster.controllers["c3"].system
-        assert "hands over again" in namespace(odd)["consensus"].transfer_leadership("c3")
+        assert "will transfer leadership again" in namespace(odd)["consensus"].transfer_leadership("c3")
         until(lambda: cluster.leader("c3") in ("c1", "c2"))
         cluster.controllers.pop("c1").stop()
         until(lambda: cluster.leader("c3") == "c2", 20)

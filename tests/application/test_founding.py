@@ -73,7 +73,7 @@ def test_a_founder_whose_file_has_it_elsewhere_is_told_how_to_move(tmp_path, mon
         steps = ["cluster remove c3", f"cluster add c3 127.0.0.9:{three.raft_port}"]
         try:
             told = flurm("start", path).output
-            assert f"log has it at {old}" in told and all(step in told for step in steps)
+            assert f"knows this controller at {old}" in told and all(step in told for step in steps)
             assert f"at {old}: to move it, `flurm cluster remove c3` first" in flurm(steps[1], leaders).output
             assert [flurm(step, leaders).exit_code for step in steps] == [0, 0]
             until(lambda: flurm("status", path).exit_code == 0)
@@ -133,7 +133,7 @@ def test_a_member_with_a_certificate_of_another_authority_is_not_told_to_start_t
         (files / "ca.pem").write_text((files / "ca.pem").read_text() + theirs * trusts_them)
         try:
             flurm("start", path)
-            until(lambda: "for certificates that go together" in flurm("status", path).output)
+            until(lambda: "for TLS certificates that it and" in flurm("status", path).output)
             told = flurm("status", path).output
             assert "c1" in told and "start c1" not in told and "cluster add" not in told
         finally:

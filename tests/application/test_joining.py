@@ -217,7 +217,7 @@ def test_a_token_is_shown_to_nobody_but_a_controller_of_the_cluster(controller, 
 def test_any_of_three_controllers_makes_a_token_good_and_the_leader_gives_the_key(tmp_path):
     (port,) = free_ports(1)
     with Three(tmp_path, join_port=port) as cluster:
-        with pytest.raises(Refused, match="this controller does not lead: do it on c1"):
+        with pytest.raises(Refused, match="this controller is not the leader: run the command on c1"):
             JoinTokens(cluster.controllers["c2"].system).create()
         token = JoinTokens(cluster.controllers["c1"].system).create(uses=2)
         claims = read(token)

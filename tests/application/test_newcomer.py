@@ -126,7 +126,7 @@ def test_start_of_the_first_of_several_says_that_the_others_are_missing(tmp_path
     started = flurm("start", path)
     try:
         assert started.exit_code == 0, started.output
-        assert "waits for a majority of the controllers: start c2, c3, too" in started.output
+        assert "is waiting for a majority of the controllers: start c2, c3, too" in started.output
     finally:
         flurm("stop", path)
 
@@ -178,8 +178,8 @@ def test_one_that_is_no_member_says_so_and_takes_no_backup(cluster, tmp_path):
         path = cluster.controllers[name].config_path
         assert "(unhealthy)" in flurm("status", path).output
         assert "other release" not in flurm("cluster status", path).output
-        assert f"{name} is no member" in flurm(f"backup create {tmp_path}/b.tar.gz", path).output
-    assert "and no member: c2." in flurm("cluster status", cluster.controllers["c1"].config_path).output
+        assert f"{name} is not a member" in flurm(f"backup create {tmp_path}/b.tar.gz", path).output
+    assert "but not a cluster member: c2." in flurm("cluster status", cluster.controllers["c1"].config_path).output
 
 
 @thorough_only
@@ -193,7 +193,7 @@ def test_the_last_one_left_takes_no_backup_without_the_jobs_of_its_log(cluster, 
     refused = flurm(words, path)
     assert refused.exit_code == 1 and "stop this one" in refused.output
     cluster.controllers["c1"].stop()
-    assert "holds     1 jobs" in flurm(words, path).output
+    assert "contains  1 jobs" in flurm(words, path).output
 
 
 @thorough_only
@@ -217,4 +217,4 @@ def test_a_certificate_that_ends_is_told_of_and_is_what_a_controller_waits_for(c
     assert "certificate has expired" in flurm("status", path).output
     cluster.controllers["c2"].stop()
     cluster.start_again("c2")
-    assert "waits       for a certificate" in flurm("status", path).output
+    assert "waiting     for a new TLS certificate" in flurm("status", path).output

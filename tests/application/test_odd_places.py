@@ -63,7 +63,7 @@ def test_too_little_address_space_is_refused_with_what_is_enough(tmp_path):
 
 
 def test_a_thread_that_the_system_refuses_is_no_fault_of_flurm():
-    assert fault_in_words("can't start new thread", "Please report it").startswith("no further thread")
+    assert fault_in_words("can't start new thread", "Please report it").startswith("cannot start a new thread")
 
 
 @thorough_only
@@ -143,4 +143,4 @@ def test_localhost_need_not_be_in_etc_hosts(tmp_path, hosts):
 @thorough_only
 def test_a_start_says_so_where_the_state_directory_takes_no_socket(tmp_path):
     done = shell(tmp_path, "mkdir -p state/flurm.sock; flurm start")
-    assert "cannot have its socket" in done.stderr
+    assert "cannot create its control socket" in done.stderr

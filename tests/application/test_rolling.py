@@ -67,7 +67,7 @@ def test_followers_go_first_and_the_leader_last_when_it_leads_no_more():
     run, said = rolling(cluster)
     run.upgrade("2.0")
     assert cluster.did == [("upgrade", "c1", "c2"), ("upgrade", "c3", "c2"), ("upgrade", "c2", "c1")]
-    assert said[-1] == "state machine: version 2 is in force"
+    assert said[-1] == "state machine: version 2 is active"
     assert "c1 leads" in said
 
 
@@ -76,14 +76,14 @@ def test_the_next_one_waits_until_the_one_before_has_caught_up():
     run, said = rolling(cluster)
     run.upgrade("2.0")
     assert cluster.behind == 0
-    assert said.index("c2: has caught up (entry 100)") < said.index("c3: release 2.0 runs")
+    assert said.index("c2: has caught up with the Raft log (entry 100)") < said.index("c3: release 2.0 runs")
 
 
 @pytest.mark.parametrize(("broken", "undone"), [("c2", []), ("c3", ["c2"]), ("c1", ["c3", "c2"])])
 def test_when_one_fails_those_that_changed_over_go_back(broken, undone):
     cluster = Fake(broken=broken)
     run, _ = rolling(cluster)
-    with pytest.raises(RollingFailed, match=f"{broken}: code_change failed; all controllers that answer run the rel"):
+    with pytest.raises(RollingFailed, match=f"{broken}: code_change failed; all reachable controllers run the prev"):
         run.upgrade("2.0")
     assert [member for what, member, _ in cluster.did if what == "rollback"] == undone
     assert set(cluster.releases.values()) == {"1.0"}
@@ -93,7 +93,9 @@ def test_one_that_never_catches_up_takes_all_back():
     cluster = Fake(slow="c3")
     cluster.behind = 10_000
     run, _ = rolling(cluster)
-    with pytest.raises(RollingFailed, match="c3 has applied entry 50 after 30 s, expected 100"):
+    with pytest.raises(
+        RollingFailed, match="c3 did not catch up with the Raft log: it has applied entry 50 after 30 s, expected 100"
+    ):
         run.upgrade("2.0")
     assert set(cluster.releases.values()) == {"1.0"}
 
@@ -102,7 +104,7 @@ def test_nothing_is_begun_where_the_release_is_not_the_same_everywhere_or_one_is
     for cluster in (Fake(digests={"c3": "bb"}), Fake()):
         cluster.silent = set() if cluster.digests else {"c3"}
         run, _ = rolling(cluster)
-        with pytest.raises(RollingFailed, match=r"not the same release everywhere|c3 does not answer"):
+        with pytest.raises(RollingFailed, match=r"release files differ|c3 does not answer"):
             run.upgrade("2.0")
         assert cluster.did == []
 
@@ -139,13 +141,13 @@ def test_one_that_was_restarted_on_the_release_before_is_brought_up_to_the_other
     cluster = upgraded_and_restarted(member, "1.0")
     rolling(cluster)[0].upgrade("2.0")
     assert [(who, who == leader) for _, who, leader in cluster.did] == [(member, False)]
-    with pytest.raises(RollingFailed, match=r"release 2\.0 runs already"):
+    with pytest.raises(RollingFailed, match=r"release 2\.0 is already running"):
         rolling(cluster)[0].upgrade("2.0")
 
 
 def test_none_goes_back_where_one_was_restarted_on_the_new_release():
     cluster = upgraded_and_restarted("c3", "2.0")
-    with pytest.raises(RollingFailed, match=r"c3 \(runs 2.0\) cannot go back .* Install 1.0 there and restart it"):
+    with pytest.raises(RollingFailed, match=r"c3 \(runs 2.0\) cannot roll back .* Install 1.0 on that controller"):
         rolling(cluster)[0].rollback()
     assert cluster.did == []
 
@@ -163,7 +165,7 @@ def test_ctrl_c_says_how_to_go_on_and_a_second_try_heeds_the_step_that_ended_mea
     run, said = rolling(cluster)
     with pytest.raises(KeyboardInterrupt):
         run.upgrade("2.0")
-    assert "Give the command again, or go back" in said[-1]
+    assert "Repeat the command, or roll back" in said[-1]
     run, said = rolling(cluster)
     with contextlib.suppress(KeyboardInterrupt):
         run.upgrade("2.0")

@@ -50,7 +50,7 @@ def test_logs_that_were_moved_away_are_opened_anew_at_sigusr2(cluster, tmp_path)
         each.rename(each.with_suffix(".1"))
     os.kill(controller, signal.SIGUSR2)
     for each in logs:
-        until(lambda each=each: each.exists() and "log opened anew" in each.read_text())
+        until(lambda each=each: each.exists() and "log file reopened" in each.read_text())
     assert is_alive(controller)
     assert is_alive(node)
 

@@ -93,16 +93,16 @@ def test_a_slurmdbd_conf_is_checked_as_flurmdbd_reads_it(tmp_path):
     assert (done.exit_code, done.output.splitlines()) == (
         0,
         [
-            "1 differs under FLURM:",
+            "Settings that behave differently under FLURM (1):",
             f"  {path}:3: DefaultQOS = 'normal': without effect",
-            f"{path}: FLURM starts on it.",
+            f"{path}: FLURM can start with this file.",
         ],
     )
 
 
 def test_the_mistakes_in_a_slurmdbd_conf_are_told_without_its_password(tmp_path):
     done = checked_slurmdbd_conf(tmp_path, "PurgeJobsAfter=12\nDbdPort=x")
-    assert done.exit_code == 1 and done.output.startswith("2 wrong:") and "secret" not in done.output
+    assert done.exit_code == 1 and done.output.startswith("Errors (2):") and "secret" not in done.output
 
 
 def test_a_file_beside_slurm_conf_is_not_taken_for_it(tmp_path):
@@ -160,28 +160,32 @@ def test_a_script_that_lacks_its_extra_is_told_and_not_run(tmp_path, monkeypatch
 def test_the_last_line_does_not_promise_a_start_that_a_script_prevents(tmp_path):
     (tmp_path / "slurm.conf").write_text("JobSubmitPlugins=python\n")
     done = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")])
-    assert done.output.endswith("FLURM starts on it once its scripts can be loaded.\n")
+    assert done.output.endswith("FLURM can start with this file once the configured scripts can be loaded.\n")
 
 
 TMPFS = "JobContainerType=job_container/tmpfs"
-NO_NODE = "a controller starts on it, but takes no reconfiguration, and no node daemon starts"
+NO_NODE = "the controller can start with this file, but will refuse to reconfigure, and node daemons cannot start"
 
 
 @pytest.mark.parametrize(
     ("line", "files", "verdict"),
     [
-        ("", "slurm.conf", "FLURM does not start on it"),
-        ("", "slurm.conf oci.conf", "FLURM does not start on it"),
-        ("", "oci.conf", "FLURM starts on it, but takes no reconfiguration and runs no container"),
+        ("", "slurm.conf", "FLURM cannot start with this file"),
+        ("", "slurm.conf oci.conf", "FLURM cannot start with this file"),
+        ("", "oci.conf", "FLURM can start with this file, but will refuse to reconfigure or run containers"),
         ("", "cgroup.conf", NO_NODE),
         ("", "gres.conf oci.conf topology.conf", NO_NODE),
         (TMPFS, "job_container.conf", NO_NODE),
-        ("", "job_container.conf", "FLURM starts on it, and does not read job_container.conf"),
-        ("", "topology.conf", "FLURM starts on it, and does not read topology.conf"),
-        ("TopologyPlugin=topology/tree", "topology.conf", "FLURM does not start on it"),
-        ("", "burst_buffer.conf", "FLURM starts on it, and does not read burst_buffer.conf"),
-        ("BurstBufferType=burst_buffer/lua", "burst_buffer.conf", "FLURM does not start on it"),
-        ("JobSubmitPlugins=python", "cgroup.conf", NO_NODE.replace(" it,", " it once its scripts can be loaded,")),
+        ("", "job_container.conf", "FLURM can start with this file, and does not use job_container.conf"),
+        ("", "topology.conf", "FLURM can start with this file, and does not use topology.conf"),
+        ("TopologyPlugin=topology/tree", "topology.conf", "FLURM cannot start with this file"),
+        ("", "burst_buffer.conf", "FLURM can start with this file, and does not use burst_buffer.conf"),
+        ("BurstBufferType=burst_buffer/lua", "burst_buffer.conf", "FLURM cannot start with this file"),
+        (
+            "JobSubmitPlugins=python",
+            "cgroup.conf",
+            NO_NODE.replace(" file,", " file once the configured scripts can be loaded,"),
+        ),
     ],
 )
 def test_the_verdict_says_what_a_mistake_costs(tmp_path, line, files, verdict):
@@ -189,7 +193,7 @@ def test_the_verdict_says_what_a_mistake_costs(tmp_path, line, files, verdict):
     for file in files.split():
         (tmp_path / file).write_text("Nonsense=1\n")
     done = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")])
-    assert (done.exit_code, done.output.splitlines()[-1].partition(": ")[2]) == (1, f"{verdict}; mend what is wrong.")
+    assert (done.exit_code, done.output.splitlines()[-1].partition(": ")[2]) == (1, f"{verdict}; fix the errors above.")
 
 
 def test_without_a_name_the_file_is_checked_that_slurmctld_would_read(tmp_path):

@@ -199,7 +199,7 @@ def test_check_config_tells_what_is_wrong_and_what_will_differ():
         done = CliRunner().invoke(command, [str(path)])
     told = done.output.replace(f"{folder}/", "")
     assert done.exit_code == 1
-    assert "2 wrong:\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in told
+    assert "Errors (2):\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in told
     assert "slurm.conf:2: PrEpPlugins = '/x.sh': prologs and epilogs are programs" in told
     assert "slurm.conf:5: PartitionName Topology = 't'" in told and "PrivateData" not in told
 
@@ -208,18 +208,20 @@ def test_check_config_tells_what_flurmd_would_refuse_in_gres_conf(tmp_path):
     (tmp_path / "slurm.conf").write_text("")
     (tmp_path / "gres.conf").write_text("Name=nic Count=2\nNodeName=n[1-2] Name=shard Count=8 Flags=one_sharing\n")
     told = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")]).output
-    assert f"1 odd:\n  {tmp_path}/gres.conf:2: Flags = 'one_sharing': expected" in told and "flurmd does not" in told
+    assert (
+        f"Warnings (1):\n  {tmp_path}/gres.conf:2: Flags = 'one_sharing': expected" in told and "flurmd cannot" in told
+    )
 
 
 def test_check_config_is_content_with_a_good_file():
     done = CliRunner().invoke(command, [str(echo.path_of("minimal"))])
-    assert (done.exit_code, done.output) == (0, f"{echo.path_of('minimal')}: FLURM starts on it.\n")
+    assert (done.exit_code, done.output) == (0, f"{echo.path_of('minimal')}: FLURM can start with this file.\n")
 
 
 def test_check_config_does_not_call_the_other_names_of_feature_and_cpus_meaningless(tmp_path):
     path = tmp_path / "slurm.conf"
     path.write_text("ClusterName=c\nSlurmctldHost=h\nNodeName=n1 Procs=4 Features=fast\n")
-    assert CliRunner().invoke(command, [str(path)]).output == f"{path}: FLURM starts on it.\n"
+    assert CliRunner().invoke(command, [str(path)]).output == f"{path}: FLURM can start with this file.\n"
 
 
 def test_the_page_of_keys_is_the_one_that_the_tables_make():

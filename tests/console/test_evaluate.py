@@ -58,7 +58,7 @@ def test_expressions_that_cannot_be_stopped_do_not_pile_up():
     GATE.clear()
     for _ in range(MAX_LEFT_BEHIND):
         assert "still runs" in (console.evaluate("gate.wait(60)", timeout_s=0.1).error or "")
-    assert "nothing more is begun" in (console.evaluate("answer").error or "")
+    assert "cannot evaluate more input" in (console.evaluate("answer").error or "")
     GATE.set()
     for thread in threading.enumerate():
         if thread.name.endswith(PURPOSE):

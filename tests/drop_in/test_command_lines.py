@@ -59,7 +59,7 @@ def test_what_is_not_understood_is_said_with_the_usage_and_exit_status_1(capsys,
 
 @pytest.mark.parametrize("module", [slurmctld, slurmd])
 def test_the_usage_lists_every_option_and_no_other(module):
-    listed = re.findall(r"^  (-\w(?:, -\w)*)( [A-Z]+)?  ", module.USAGE, re.M)
+    listed = re.findall(r"^  (-\w(?:, -\w)*)(?:, --help)?( [A-Z]+)?  ", module.USAGE, re.M)
     letters = {f"{word[1]}{':' if value else ''}" for words, value in listed for word in words.split(", ")}
     assert letters == set(re.findall(r"\w:?", module.LETTERS))
 
@@ -96,7 +96,7 @@ def test_a_host_that_no_slurmctldhost_names_is_no_controller_and_touches_nothing
 def test_slurmd_says_which_nodes_it_could_be(capsys, site):
     site(GOOD_CONF)
     assert slurmd.main(["-D"]) == 1
-    assert "say with -N which one" in capsys.readouterr().err
+    assert "with -N" in capsys.readouterr().err
     assert slurmd.main(["-D", "-N", "n9"]) == 1
     assert "no such node" in capsys.readouterr().err
 

@@ -67,4 +67,4 @@ def test_status_says_that_snapshots_fail():
         assert cluster.metric("flurm_storage_snapshot_failing") == 1
         done = cluster.run("status")
         assert done.returncode == 0, "it works all the same"
-        assert "snapshots   fail, so the log grows" in done.stdout
+        assert "snapshots   snapshot writes are failing" in done.stdout

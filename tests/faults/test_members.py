@@ -59,11 +59,11 @@ def test_jobs_go_on_while_leaders_come_and_go_and_end_with_their_own_exit_code(c
 @thorough_only
 def test_leadership_goes_where_it_is_told_to_go(cluster):
     for name in cluster.members:
-        assert f"{name} leads" in cluster.flurm(
+        assert f"{name} is the leader" in cluster.flurm(
             f"cluster transfer-leadership {name} --config {cluster.config_of('c1')}"
         )
         assert cluster.await_leader() == name
-    assert "c2 leads" in cluster.flurm(f"cluster force-election --config {cluster.config_of('c2')}")
+    assert "c2 is the leader" in cluster.flurm(f"cluster force-election --config {cluster.config_of('c2')}")
     assert cluster.await_leader() == "c2"
     done = cluster.sandbox.run("scontrol takeover 2")
     assert done.exit == 0, done

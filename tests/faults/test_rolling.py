@@ -102,7 +102,7 @@ def test_a_release_goes_through_a_running_cluster_and_back_and_its_state_machine
 
         done = upgrade(cluster, str(newer))
         assert done.exit == 0, done.stderr
-        order = [line.partition(":")[0] for line in done.stdout.splitlines() if ": release 9.0 runs" in line]
+        order = [line.partition(":")[0] for line in done.stdout.splitlines() if ": release 9.0 is running" in line]
         assert sorted(order) == list(cluster.members) and order[-1] == old_leader
         assert cluster.await_leader() != old_leader
         assert versions(cluster) == dict.fromkeys(cluster.members, "9.0")
@@ -110,7 +110,7 @@ def test_a_release_goes_through_a_running_cluster_and_back_and_its_state_machine
         assert upgrade(cluster, "--rollback").exit == 0
         assert versions(cluster) == before
 
-        assert f"version {NEXT} is in force" in upgrade(cluster, str(able)).stdout
+        assert f"version {NEXT} is active" in upgrade(cluster, str(able)).stdout
         ended_ms = time.monotonic() * 1000
         status = cluster.status("c2")
         assert status["machine_version"] == NEXT

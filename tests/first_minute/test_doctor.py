@@ -69,7 +69,7 @@ def test_before_the_first_start_nothing_fails_and_nothing_is_made(flurm, tmp_pat
     assert done.status == 0, done.out
     areas = {line.split()[1] for line in done.out.splitlines() if line.startswith(("ok", "note", "warning"))}
     assert areas == {"config", "machine", "cgroups", "names", "ports", "keys", "clocks", "cluster"}
-    assert "no controller runs\n                 -> `flurm start`\n" in done.out
+    assert "no controller is running\n                 -> start one with `flurm start`\n" in done.out
     assert [each.name for each in tmp_path.iterdir()] == ["flurm.toml"]
 
 
@@ -90,14 +90,14 @@ def test_right_after_a_start_the_controllers_own_node_is_waited_for(doctor, flur
 
 def test_nodes_that_do_not_answer_are_named(doctor, served):
     said = doctor("cluster", "warning", "--config", served)
-    assert "2 of 2 nodes take no jobs: n1, n2" in said and "register-test n1" in said
+    assert "2 of 2 nodes cannot run new jobs: n1, n2" in said and "register-test n1" in said
 
 
 def test_a_node_that_powers_up_takes_jobs_and_one_that_fails_takes_none(monkeypatch):
     flags = {"c1": NodeStateFlag.POWERING_UP | NodeStateFlag.NO_RESPOND, "n1": NodeStateFlag.FAIL}
     nodes = [NodeInfo(name=name, node_state=NodeState.IDLE | its) for name, its in flags.items()]
     monkeypatch.setattr(cluster, "load_nodes", lambda _: nodes)
-    assert "1 of 2 nodes take no jobs: n1" in str(cluster._nodes(None, 0))
+    assert "1 of 2 nodes cannot run new jobs: n1" in str(cluster._nodes(None, 0))
 
 
 def test_a_wrong_key_in_the_file_is_all_that_is_told(doctor):
@@ -117,13 +117,13 @@ def test_directories_that_will_not_do(doctor, tmp_path, monkeypatch):
     write_config(tmp_path, log_dir=f"{tmp_path}/flurm.toml/log", state_dir=f"{tmp_path}/{'x' * 100}")
     monkeypatch.setattr(machine, "LOW_DISK_MIB", 1 << 40)
     said = doctor("machine", "failure")
-    assert "flurm.toml is a file -> name another log_dir" in said and "too long for the socket" in said
-    assert "a full disk refuses new jobs" in doctor("machine", "warning")
+    assert "flurm.toml is a file, not a directory -> set log_dir" in said and "too long for the control socket" in said
+    assert "rejected when the disk is full" in doctor("machine", "warning")
 
 
 def test_a_node_that_is_declared_larger_than_it_is(doctor):
     add("[flurm.slurmd]\nmemory = 900000000")
-    assert "more than there is" in doctor("machine", "warning")
+    assert "more than this machine has" in doctor("machine", "warning")
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_a_controller_with_another_key(doctor, served):
     key_at("key")
     port = load(served).slurmctld_port
     add(f'munge_key = "key"\n[flurm.slurmd]\ncontrollers = ["127.0.0.1:{port}"]')
-    assert "refuses this host's credentials -> give both hosts the same key" in doctor("cluster", "failure")
+    assert "refuses this host's credentials -> install the same key" in doctor("cluster", "failure")
 
 
 def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, flurm):
@@ -176,7 +176,9 @@ def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, f
     assert flurm("cert", "bootstrap", "--cluster", "test", "--days", "3", "made", "a").status == 0
     Path("state").mkdir()
     Path("made/a").rename("state/tls")
-    assert "cert.pem expires in 3 days -> `flurm cert renew --ca DIR`" in doctor("keys", "warning")
+    assert "cert.pem expires in 3 days -> renew the certificate with `flurm cert renew --ca DIR`" in doctor(
+        "keys", "warning"
+    )
     assert f"no controller answers at 127.0.0.1:{ports[1]}" in doctor("cluster", "failure")
 
 
@@ -198,7 +200,7 @@ def test_certificates_that_a_start_would_refuse(doctor, flurm, count):
     shutil.copy("made/a/key.pem", "state/tls")
     assert doctor("keys", "failure") == doctor("keys", "warning") == ""
     Path("state/tls/key.pem").chmod(0o644)
-    assert "key.pem is open to everybody -> chmod" in doctor("keys", "warning")
+    assert "key.pem is accessible to all users -> chmod" in doctor("keys", "warning")
     shutil.copy("other/ca.pem", "state/tls")
     assert "was not issued by" in doctor("keys", "failure")
 
@@ -236,7 +238,7 @@ def test_a_controller_whose_certificate_is_not_accepted_is_not_to_be_started(flu
     monkeypatch.setattr(place.Place, "status", {"status": "healthy", "distrust": {"c": "unknown authority"}})
     said = "\n".join(each.text for each in cluster.check(place.Place(Path("flurm.toml"))))
     assert f"answers at 127.0.0.1:{ports[1]}" in said and f"answers at 127.0.0.1:{ports[2]}" not in said
-    assert "with c a certificate is not accepted: unknown authority" in said
+    assert "verification with controller c failed: unknown authority" in said
 
 
 def test_a_node_that_lists_the_controllers_as_they_do_is_not_taken_for_one(doctor):
@@ -256,7 +258,7 @@ def test_a_login_host_that_no_controller_serves_is_not_taken_for_one(doctor):
     listed = ", ".join(f'{{name = "c{port}", host = "127.0.0.1", port = {port}}}' for port in free_ports(2))
     Path("flurm.toml").write_text(f'[flurm]\nstate_dir = "state"\nmunge_key = "key"\ncontrollers = [{listed}]\n')
     assert not doctor("keys", "failure")
-    assert "this host is none of the controllers" in doctor("keys", "note")
+    assert "this host is not a controller" in doctor("keys", "note")
 
 
 def test_a_node_at_the_loopback_of_one_of_several_controllers(doctor, monkeypatch):
@@ -266,7 +268,7 @@ def test_a_node_at_the_loopback_of_one_of_several_controllers(doctor, monkeypatc
         'controllers = [{name = "a", host = "192.0.2.1"}, {name = "b", host = "192.0.2.2"}]\n'
         '[[flurm.nodes]]\nname = "node1"\naddress = "localhost"\ncpus = 1\n'
     )
-    assert "the address of node1 is the loopback" in doctor("names", "failure")
+    assert "node1 has a loopback address" in doctor("names", "failure")
 
 
 def test_a_slip_in_cgroup_conf_is_a_failure(doctor):
@@ -276,7 +278,7 @@ def test_a_slip_in_cgroup_conf_is_a_failure(doctor):
     )
     Path("cgroup.conf").write_text("ConstrainRAMSpace=yess\n")
     add('slurm_conf = "slurm.conf"')
-    assert "expected YES or NO -> mend that: flurmd does not start" in doctor("config", "failure")
+    assert "expected YES or NO -> fix this error; until then flurmd cannot start" in doctor("config", "failure")
 
 
 def test_a_clock_that_is_off(doctor, served, monkeypatch):
@@ -291,9 +293,9 @@ def test_names_that_mean_nothing_or_this_host_alone(doctor, monkeypatch):
     monkeypatch.setattr(clocks, "is_clock_kept", lambda: False)
     add('[[flurm.nodes]]\nname = "n[1-2]"')
     said = doctor("names", "failure")
-    assert "no address is known of n2 -> " in said
-    assert "means 127.0.0.1 here, which n1 cannot reach -> set slurmctld_host" in said
-    assert "nothing keeps this host's clock right" in doctor("clocks", "warning")
+    assert "cannot resolve the host name of n2 -> " in said
+    assert "loopback address 127.0.0.1, which n1 cannot reach -> set slurmctld_host" in said
+    assert "clock is not synchronized" in doctor("clocks", "warning")
 
 
 def test_a_name_server_that_is_silent_is_not_waited_for(monkeypatch):

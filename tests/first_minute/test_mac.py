@@ -96,7 +96,7 @@ def test_a_job_runs_unbound_and_what_it_leaves_behind_is_ended(mac):
 def test_status_tree_and_doctor_tell_how_it_is(mac):
     until(lambda: json.loads(mac.flurm("status", "--json"))["nodes"]["up"], PATIENCE_S)
     assert "flurm_job_manager" in mac.flurm("tree")
-    assert "this is not Linux: jobs are not bound" in mac.flurm("doctor")
+    assert "this is not Linux: CPU binding" in mac.flurm("doctor")
 
 
 @thorough_only

@@ -41,7 +41,7 @@ PYTHONS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|flurm\.\w+
         ("release 12", "`flurm scontrol release JOB`"),
         ("upgrade --rollback --dry-run", "no --dry-run"),
         ("cert bootstrap tls c[1-3]", "expected the name of a controller"),
-        ("cert xyz", "There are "),
+        ("cert xyz", "Available commands: "),
         ("check-config flurm.toml", "flurm doctor --config flurm.toml"),
         ("foreground --log-level loud", "not one of 'debug', 'info'"),
         ("top --interval -1", "expected seconds"),
@@ -115,7 +115,7 @@ def test_a_fault_of_flurms_own_is_a_line_and_a_private_file(flurm, monkeypatch, 
     monkeypatch.setattr("flurm.cli.status.ask", lambda *_: {})
     done = flurm("status")
     (file,) = tmp_path.glob("flurm-fault-*")
-    assert done == (1, "", f"Error: a fault in FLURM itself ('cluster'). Please report it, with {file}\n")
+    assert done == (1, "", f"Error: internal error in FLURM ('cluster'). Please report this bug and attach {file}\n")
     assert "KeyError: 'cluster'" in file.read_text()
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
@@ -124,7 +124,7 @@ def test_so_is_one_that_ends_the_controller_as_it_starts(flurm, monkeypatch, tmp
     (tmp_path / "pykka.py").write_text("raise AttributeError('no such thing')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     log = tmp_path / "log/flurm.log"
-    said = f"a fault in FLURM itself (no such thing). Please report it, with {log}"
+    said = f"internal error in FLURM (no such thing). Please report this bug and attach {log}"
     assert flurm("start") == (1, "", f"Error: the controller did not start: {said}\n")
     assert "AttributeError: no such thing" in log.read_text()
 
@@ -133,7 +133,7 @@ def test_so_is_one_that_ends_the_controller_as_it_starts(flurm, monkeypatch, tmp
 def test_a_controller_that_is_stopped_as_it_starts_is_said_to_be(flurm, monkeypatch, tmp_path):
     (tmp_path / "pykka.py").write_text("import os; print('a line of its log', flush=True); os._exit(0)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    assert flurm("start") == (1, "", "Error: the controller was stopped while it started\n")
+    assert flurm("start") == (1, "", "Error: the controller was stopped during startup\n")
 
 
 def test_no_line_of_help_is_cut_short(flurm, monkeypatch):

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
+import shlex
 import sys
 from pathlib import Path
 
+import click
 import pytest
 
-from flurm.cli import job_hints
+from flurm.cli import job_hints, main
 from flurm.cli.forms import slurm_duration
 from protocol.messages import NodeInfo
 from tests.first_minute.conftest import NODES
@@ -121,3 +124,25 @@ def test_daemons_accept_the_long_help_option(flurm, daemon):
 def test_help_lists_the_job_commands_first(flurm):
     shown = flurm("--help").out
     assert shown.index("\nJobs:\n  run ") < shown.index("\nCluster:\n") < shown.index("\nDebugging:\n")
+
+
+@pytest.mark.parametrize("command", ["run", "submit"])
+def test_help_lists_the_common_job_options(flurm, command):
+    shown = flurm(command, "--help").out
+    assert [text for text in ("--gpus N", "--time TIME", "60 minutes") if text not in " ".join(shown.split())] == []
+
+
+def commands_below(command, path=("flurm",)):
+    yield path, command
+    if isinstance(command, click.Group):
+        for name in command.list_commands(context := click.Context(command)):
+            yield from commands_below(command.get_command(context, name), (*path, name))
+
+
+def test_every_command_has_an_example_whose_options_exist():
+    for path, command in commands_below(main.group):
+        examples = re.findall(rf"(?m)^ +{' '.join(path)}\b([^>\n]*)", command.help.partition("Example")[2])
+        assert examples, path
+        for example in examples:
+            context = click.Context(command, **command.context_settings)
+            command.make_parser(context).parse_args(shlex.split(example))

@@ -93,7 +93,7 @@ def follow_the_readme(machine: roots.Machine, installing: list[str], then: list[
             page.get_by_role("link", name="Log in").first.click()
             page.get_by_role("button", name=f"Go on as {roots.USER}").click()
             expect(page.locator("#tail")).to_have_text("Hello FLURM")
-        assert "All is well." in shell.types("flurm doctor")
+        assert "No problems found." in shell.types("flurm doctor")
         assert shell.types("flurm man-pages").endswith("/.local/share/man/man1\n")
         status = shell.types("flurm status")
         assert shell.types("cd /; ! python3 -c 'import flurm' 2> /dev/null || exit 1", "flurm stop") == "stopped\n"

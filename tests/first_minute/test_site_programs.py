@@ -51,9 +51,9 @@ def test_each_key_is_looked_at_where_it_is_run():
 @pytest.mark.parametrize(
     ("text", "mode", "said"),
     [
-        ("#!/bin/sh\n", 0o644, "has no permission to execute"),
-        ("#!/bin/sh\r\n", 0o755, "has the line ends of DOS"),
-        ("#!/no/sh -e\n", 0o755, "of its interpreter, there is no /no/sh"),
+        ("#!/bin/sh\n", 0o644, "is not executable"),
+        ("#!/bin/sh\r\n", 0o755, "has DOS line endings"),
+        ("#!/no/sh -e\n", 0o755, "bad interpreter: /no/sh does not exist"),
         ("#!/usr/bin/env nosuch\n", 0o755, "its interpreter nosuch is not in the PATH"),
         ("#!\n", 0o755, "names no interpreter"),
         ("exit 0\n", 0o755, "does not begin with #!"),
@@ -78,7 +78,10 @@ def test_nothing_is_said_of_what_runs():
 def test_what_is_roots_alone_does_not_run_as_another(tmp_path):
     path = program(tmp_path / "own", mode=0o700)
     lines = told("SlurmUser=nobody", f"Prolog={path}", f"TaskProlog={path}", f"PrologSlurmctld={path}")
-    assert [each.partition("=")[0] for each in lines if "is closed to" in each] == ["TaskProlog", "PrologSlurmctld"]
+    assert [each.partition("=")[0] for each in lines if "is not accessible to" in each] == [
+        "TaskProlog",
+        "PrologSlurmctld",
+    ]
 
 
 @thorough_only
@@ -86,6 +89,6 @@ def test_the_doctor_and_check_config_name_it(flurm):
     host = socket.gethostname().partition(".")[0]
     Path("slurm.conf").write_text(f"ClusterName=test\nSlurmctldHost={host}\nNodeName={host}\nResvProlog=/no/such\n")
     Path("flurm.toml").write_text(Path("flurm.toml").read_text() + 'slurm_conf = "slurm.conf"\n')
-    said = "ResvProlog=/no/such cannot be run on this host: there is no /no/such"
+    said = "ResvProlog=/no/such cannot be run on this host: /no/such does not exist"
     assert said in [each["text"] for each in json.loads(flurm("doctor", "--json").out)["findings"]]
     assert said in json.loads(CliRunner().invoke(check_config.command, ["--json", "slurm.conf"]).output)["warnings"]

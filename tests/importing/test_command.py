@@ -91,7 +91,7 @@ def test_a_controller_on_the_state_is_told_before_slurmctld_is_ended_also_with_f
 def test_an_unset_variable_names_no_directory_and_no_controller(conf, capsys, tmp_path, monkeypatch, words):
     monkeypatch.chdir(tmp_path)
     assert flurm([*words, ""]) == 2
-    assert "found an empty word" in capsys.readouterr().err
+    assert "found an empty string" in capsys.readouterr().err
 
 
 def test_controllers_that_could_not_start_are_not_worth_a_shutdown(conf, nobody_there, capsys):
@@ -138,7 +138,7 @@ def test_ctrl_c_after_the_end_of_slurmctld_waits_until_the_state_is_written(conf
 def test_a_failure_after_the_end_of_slurmctld_says_to_start_that_again(conf, slurmctld, capsys, tmp_path):
     slurmctld.shut_down = (tmp_path / "state").touch
     assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
-    assert "slurmctld has ended, and nothing is imported: start it again" in capsys.readouterr().err
+    assert "slurmctld was shut down, but nothing was imported. Start slurmctld again" in capsys.readouterr().err
 
 
 def test_slurmctld_is_not_ended_while_it_has_records_that_slurmdbd_lacks(conf, slurmctld, capsys):

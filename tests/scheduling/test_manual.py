@@ -49,7 +49,7 @@ def test_the_recipes_work_together_and_are_explained(office):
     shows(office, "queue", "usual RUNNING")
     shows(office, "queue", "spare PENDING")
     shows(office, "flurm why $(id_of two)", "QOS quick has MaxJobsPerUser=1, with 1 taken", "alice")
-    assert "is another user's" in office.tries(SHELL + "flurm why $(id_of two)", "bob").stderr
+    assert "belongs to another user" in office.tries(SHELL + "flurm why $(id_of two)", "bob").stderr
     assert "0.600000" in office.does("sshare -A physics") and "FAIRSHARE" in office.does("sprio")
     names = [line.split()[5] for line in office.does(f"{OWN} plan --days 7").splitlines() if line[0].isdigit()]
     assert names.index("one") < names.index("two") < names.index("repair") < names.index("long")

@@ -55,7 +55,7 @@ def test_root_and_the_owner_are_served_and_others_are_told_that_the_socket_is_no
     for command, argument in COMMANDS.items():
         refused = run(machine, "bob", command, argument)
         assert (refused.exit, refused.stdout) == (1, ""), command
-        assert refused.stderr.startswith(f"Error: the control socket {STATE}/flurm.sock is not yours"), command
+        assert refused.stderr.startswith(f"Error: permission denied on the control socket {STATE}/flurm.sock"), command
 
 
 @thorough_only

@@ -57,7 +57,7 @@ def doctor_on(box: Sandbox, host: str, before: str = ":") -> list[str]:
 
 def test_the_doctor_looks_at_a_controller_that_has_never_run_by_the_sites_file(box: Sandbox) -> None:
     said = doctor_on(box, "ctl")
-    assert "ok ports can be had: 7000 (slurmctld_port)" in said
+    assert "ok ports the required ports are available: 7000 (slurmctld_port)" in said
     assert "failure config JobSubmitPlugins=lua: /etc/slurm/job_submit.lua: No such file or directory" in said
     assert any(f"state_dir {CLUSTER_DIR}/state/flurm" in each for each in said)
 
@@ -65,7 +65,7 @@ def test_the_doctor_looks_at_a_controller_that_has_never_run_by_the_sites_file(b
 def test_the_doctor_looks_at_a_node_by_the_sites_file(box: Sandbox) -> None:
     box.write("/etc/slurm/cgroup.conf", "ConstrainRAMSpace=yess\n")
     said = doctor_on(box, "n1", WITHOUT_BOB)
-    assert "ok ports can be had: 7001 (slurmd_port)" in said
+    assert "ok ports the required ports are available: 7001 (slurmd_port)" in said
     assert "failure config SlurmUser=bob: there is no such user on this host" in said
     assert any(each.startswith("failure config /etc/slurm/cgroup.conf:1") for each in said)
     assert not [each for each in said if "state_dir" in each or "job_submit" in each]
@@ -94,7 +94,7 @@ def test_a_user_is_told_of_a_slurm_conf_that_he_may_not_read(box: Sandbox) -> No
 
 
 def test_client_config_says_that_it_is_not_the_sites(box: Sandbox) -> None:
-    assert "not for that of /etc/slurm/slurm.conf" in box.run(f"{FLURM} client-config", "alice").stderr
+    assert "not the cluster in /etc/slurm/slurm.conf" in box.run(f"{FLURM} client-config", "alice").stderr
 
 
 PLAIN = SITE.partition("JobSubmitPlugins")[0] + "NodeName=first NodeHostname=n1 Port=7001\n"
@@ -194,8 +194,8 @@ def test_the_doctor_looks_at_an_accounting_host_by_its_file(box: Sandbox, before
         "ok config /etc/slurm/slurmdbd.conf",
         "failure config SlurmUser=bob: there is no such user on this host",
     ]
-    assert "ok ports can be had: 7002 (DbdPort)" in said
-    assert not [each for each in said if "no controller runs" in each or "slurmctld_port" in each]
+    assert "ok ports the required port is available: 7002 (DbdPort)" in said
+    assert not [each for each in said if "no controller is running" in each or "slurmctld_port" in each]
 
 
 @thorough_only
@@ -210,7 +210,10 @@ def test_the_doctor_tells_of_a_refused_slurmdbd_conf_where_it_counts(box: Sandbo
 def test_the_doctor_looks_at_both_daemons_of_a_host(box: Sandbox) -> None:
     box.write("/etc/slurm/slurmdbd.conf", ACCOUNTING.replace("DbdHost=db", "DbdHost=localhost"), mode=0o600)
     said = doctor_on(box, "ctl")
-    assert {"ok ports can be had: 7002 (DbdPort)", "ok ports can be had: 7000 (slurmctld_port)"} <= {*said}
+    assert {
+        "ok ports the required port is available: 7002 (DbdPort)",
+        "ok ports the required ports are available: 7000 (slurmctld_port)",
+    } <= {*said}
     assert len(said) == len({*said})
     assert box.run("ls /mnt/bob/db").exit != 0
 

@@ -120,8 +120,8 @@ def test_the_import_tells_what_it_took_and_nothing_that_it_did_not(switch):
     assert outcome.exit == 0, outcome
     for line in ("9 running", "node n6: idle+drain, reason 'bad disk'", "partition long: max_time_min, state"):
         assert line in outcome.stdout
-    assert "not as it was" not in outcome.stdout
-    assert "Does not come along" not in outcome.stdout
+    assert "Imported with differences" not in outcome.stdout
+    assert "Not imported" not in outcome.stdout
     told = json.loads(switch.said["dry run"].stdout)
     assert (told["jobs"], told["state_dir"]) == ({"pending": 5, "running": 9}, None)
 

@@ -47,7 +47,7 @@ def test_a_living_site_goes_on():
         said = site.does(
             f"FLURM_IMPORT_ACCOUNTING=left flurm import --from ctl --shutdown; {SBIN}/slurmctld", host=True
         )
-        assert [words for words in ("not as it was", "not come along", "partition all") if words in said] == []
+        assert [words for words in ("with differences", "Not imported", "partition all") if words in said] == []
         site.until("squeue -h -n second -o %r | grep -q QOSMaxJobs")
         assert site.does(shown) == before
         assert "State=FUTURE+DYNAMIC_NORM " in site.does("scontrol --future show node d1")

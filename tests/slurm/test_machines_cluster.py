@@ -61,7 +61,7 @@ def test_who_may_not_administer_it_is_told_whose_it_is(machine):
     for command in ADMINISTRATORS:
         refused = run(machine, command)
         assert refused.exit == 1, command
-        assert refused.stderr.startswith("Error: the cluster of this machine is root's (/var/lib/flurm)"), command
+        assert refused.stderr.startswith("Error: this command requires root, because root runs this machine's"), command
     for command, expected in {"status": "(responding)", "nodes list": "IDLE", "plan": "visible to you"}.items():
         assert expected in succeeded(run(machine, command))
 

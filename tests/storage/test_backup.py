@@ -463,7 +463,7 @@ def test_a_backup_beside_a_controller_that_is_starting_advises_to_wait(tmp_path,
     with StateDirLock(source):
         assert flurm(["backup", "create", "--config", str(tmp_path / "flurm.toml"), str(tmp_path / "new")]) == 1
     told = capsys.readouterr().err
-    assert "try again" in told and "stop that one" not in told
+    assert "Try again" in told and "stop that one" not in told
 
 
 def test_a_file_that_does_not_begin_as_a_backup_may_be_one_that_is_wrapped(tmp_path):
@@ -474,4 +474,4 @@ def test_a_file_that_does_not_begin_as_a_backup_may_be_one_that_is_wrapped(tmp_p
 
 def test_a_backup_does_not_take_the_name_of_a_folder_that_is_missing(tmp_path, capsys):
     assert flurm(["backup", "create", f"{tmp_path}/nightly/"]) == 2
-    assert "name a file" in capsys.readouterr().err
+    assert "specify a file" in capsys.readouterr().err

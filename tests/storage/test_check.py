@@ -142,7 +142,7 @@ def test_a_directory_that_a_controller_holds_is_refused_unless_asked_for(directo
         status, told = storage("check", directory)
         assert status == 1 and "is in use by process" in told and "--running" in told
         status, told = storage("check", "--running", directory)
-        assert status == 0 and "read beside a running controller" in told
+        assert status == 0 and "read without locking" in told
         assert storage("dump", directory)[0] == 1
         assert storage("dump", "--running", directory)[0] == 0
 

@@ -101,7 +101,7 @@ def test_bootstrap_again_adds_controllers_with_the_same_authority(bootstrapped):
     assert flurm_cert("bootstrap", "--cluster", "blue", bootstrapped, "ctl3")[0] == 0
     assert (bootstrapped / "ca.pem").read_bytes() == before
     status, _, complaints = flurm_cert("bootstrap", "--cluster", "red", bootstrapped, "ctl4")
-    assert (status, "is the authority of blue, not of red" in complaints) == (1, True)
+    assert (status, "is the CA of cluster blue, not of red" in complaints) == (1, True)
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_who_bootstraps_a_controller_again_is_not_advised_to_lose_the_authority(
     words, kept = ("bootstrap", "--cluster", "blue", bootstrapped, "ctl3", "ctl1"), _contents(bootstrapped)
     status, _, complaints = flurm_cert(*words)
     assert (status, _contents(bootstrapped)) == (1, kept)
-    assert "flurm cert issue --force" in complaints and "new authority" in complaints
+    assert "flurm cert issue --force" in complaints and "replace the CA" in complaints
     assert flurm_cert(*words, "--force")[0] == 0
 
 
@@ -151,7 +151,7 @@ def test_only_an_authority_that_the_controller_believes_renews_and_all_stay_beli
     _authority(other)
     before = _contents(place)
     status, _, complaints = flurm_cert("renew", "--ca", other, place)
-    assert (status, "does not believe" in complaints, _contents(place)) == (1, True, before)
+    assert (status, "does not contain the CA" in complaints, _contents(place)) == (1, True, before)
     (place / "ca.pem").write_bytes(both := (other / "ca.pem").read_bytes() + (place / "ca.pem").read_bytes())
     assert (flurm_cert("renew", "--ca", other, place)[0], (place / "ca.pem").read_bytes()) == (0, both)
 
@@ -188,7 +188,7 @@ def test_show_tells_dates_and_warns_of_an_end_that_is_near(bootstrapped):
     assert "valid from" in shown
     flurm_cert("renew", "--ca", bootstrapped, bootstrapped / "ctl1", "--days", "3")
     status, _, complaints = flurm_cert("show", path)
-    assert (status, "expires in 2 days: `flurm cert renew --ca DIR" in complaints) == (0, True)
+    assert (status, "expires in 2 days: renew it with `flurm cert renew --ca DIR" in complaints) == (0, True)
 
 
 def test_show_fails_for_what_is_not_valid_any_more(bootstrapped):

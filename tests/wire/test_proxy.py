@@ -181,7 +181,7 @@ def test_a_recording_is_not_written_over_another(tmp_path):
     (tmp_path / "frames.bin").write_bytes(b"")
     words = [*FLURM, "wire", "proxy", "--listen", "127.0.0.1:0", "--to", "127.0.0.1:1", "--out", str(tmp_path)]
     done = subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-    assert done.returncode == 1 and "holds a recording already" in done.stderr
+    assert done.returncode == 1 and "already contains a recording" in done.stderr
 
 
 def test_a_server_that_is_away_is_said_and_the_client_is_let_go(tmp_path):

@@ -49,14 +49,17 @@ _PLACES = {
 
 @click.command(name="completion")
 @click.argument("shell", type=click.Choice(tuple(_SCRIPTS)))
-@click.option("--install", is_flag=True, help="Write it to where new shells of yours find it.")
+@click.option("--install", is_flag=True, help="Install the script in your home directory, where new shells load it.")
 @click.option("--line", hidden=True)
 def command(shell: str, install: bool, line: str | None) -> int:
-    """Print what makes a shell complete commands, options, jobs, nodes and partitions.
+    """Print or install a tab completion script for your shell.
+
+    The script completes commands, options, job IDs, nodes and partitions.
 
     \b
-    eval "$(flurm completion bash)"      in this shell
-    flurm completion fish --install      in every new one
+    Examples:
+      eval "$(flurm completion bash)"
+      flurm completion fish --install
     """
     if line is not None:
         return _complete(shell, line)
@@ -71,7 +74,7 @@ def command(shell: str, install: bool, line: str | None) -> int:
     write_whole(file, _SCRIPTS[shell])
     click.echo(f"wrote {file}")
     if shell == "bash":
-        click.echo(f"without the package bash-completion, add to ~/.bashrc: source {file}")
+        click.echo(f"if the bash-completion package is not installed, add to ~/.bashrc: source {file}")
     elif shell == "zsh":
         click.echo(f"add to ~/.zshrc, before compinit: fpath+=({file.parent})")
     return 0

@@ -127,9 +127,12 @@ def _serve(read: DaemonConfig, user: User, log_file: logs.LogFile | None, served
         while not keeper.stopping.wait(1.0) and system.whereis(ROOT) is not None:
             hung, hangs = hangs, bool(failures.hanging())
             if hangs and not hung:  # no `flurm status` tells of this daemon
-                log.error("reports wait", reason="the database does not answer: it hangs, or somebody holds a lock")
+                log.error(
+                    "accounting storage unavailable; records are delayed",
+                    reason="the database is not responding; it may be hung or locked by another client",
+                )
             elif hung and not hangs:
-                log.info("the wait for the database is over")
+                log.info("accounting database is responding again")
         _leave(listener, keeper)
         system.stop()
         keeper.close()

@@ -96,8 +96,9 @@ def check_key(config: Config) -> None:
     if is_key_withheld(config):
         who = pwd.getpwuid(os.geteuid()).pw_name
         raise DaemonError(
-            f"started by {who}, who may not read munged's {SYSTEM_KEY}: start it as root (in a unit, User=root), it "
-            "becomes SlurmUser then; or name a copy that SlurmUser may read as munge_key in /etc/flurm/flurm.toml"
+            f"user {who} may not read the MUNGE key {SYSTEM_KEY}: start slurmctld as root (User=root in a systemd "
+            "unit), and it will switch to SlurmUser; or set munge_key in /etc/flurm/flurm.toml to a copy that "
+            "SlurmUser can read"
         )
 
 
@@ -136,7 +137,7 @@ def _clear(config: Config, user: User) -> None:
     with user.at_work():
         aside = clear(Path(config.state_dir))
     if aside is not None:
-        log.warning("state cleared", kept_in=str(aside))
+        log.warning("saved controller state cleared by slurmctld -c", kept_in=str(aside))
 
 
 def _serve(

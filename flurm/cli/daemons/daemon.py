@@ -60,7 +60,9 @@ class User:
         try:
             entry = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
         except KeyError:
-            raise DaemonError(f"{key}={name}: there is no such user on this host; create it, or name another") from None
+            raise DaemonError(
+                f"{key}={name}: there is no such user on this host; create the user, or configure a different one"
+            ) from None
         self.uid, self.gid = entry.pw_uid, entry.pw_gid
 
     @property
@@ -75,13 +77,15 @@ class User:
         if os.geteuid() != 0:
             who = pwd.getpwuid(os.geteuid()).pw_name
             advice = "start it as root or that user"
-            raise DaemonError(f"started by {who}, who cannot become {self.key}={self.name}: {advice}")
+            raise DaemonError(f"the daemon was started by {who}, who cannot become {self.key}={self.name}: {advice}")
         self.try_out(lambda: self._check_reads(code))
 
     def _check_reads(self, code: tuple[Path, ...]) -> None:
         if not all(os.access(each, os.R_OK) for each in code):
             where = " and ".join(str(each.parent) for each in code)
-            raise DaemonError(f"{self.key}={self.name} may not read {where}: install FLURM where every user may")
+            raise DaemonError(
+                f"{self.key}={self.name} may not read {where}: install FLURM in a directory that all users can read"
+            )
 
     def try_out(self, work: Callable[[], object]) -> None:
         """Have a process do the work that is that user for good, as a site's scripts need it. Only before threads.
@@ -103,7 +107,7 @@ class User:
             os.set_blocking(reader, False)
             why = (answer.read() or b"").decode(errors="replace")
         if status:
-            raise DaemonError(why or f"a trial of the start as {self.key}={self.name} has ended with status {status}")
+            raise DaemonError(why or f"the startup check as {self.key}={self.name} exited with status {status}")
 
     def own(self, file: int) -> None:
         """Give an open file to that user."""
@@ -182,7 +186,7 @@ class PidFile:
                 asked = old
             if time.monotonic() > deadline_s:
                 who = old if old > 0 else "unknown"
-                raise DaemonError(f"{self.path}: the daemon of before, process {who}, does not end")
+                raise DaemonError(f"{self.path}: the previous daemon, process {who}, did not exit")
             time.sleep(_POLL_S)
         os.ftruncate(self._handle, 0)
         os.pwrite(self._handle, f"{os.getpid()}\n".encode(), 0)
@@ -217,7 +221,9 @@ class PidFile:
             if trusted_paths.is_at(self.path, self._handle):
                 self.path.unlink()
         except OSError as error:
-            raise DaemonError(f"process {reader} has locked {self.path}; end it, or remove the file") from error
+            raise DaemonError(
+                f"process {reader} has locked {self.path}; stop that process, or remove the file"
+            ) from error
         os.close(self._handle)
         self._open()
 
@@ -245,7 +251,9 @@ class PidFile:
         try:
             return signal_one(pid, signal.SIGTERM, lambda: self._holder() == (fcntl.F_WRLCK, pid))
         except PermissionError:
-            raise DaemonError(f"process {pid} runs already, and is not ours to end") from None
+            raise DaemonError(
+                f"the daemon is already running as process {pid}, and this user has no permission to stop it"
+            ) from None
 
 
 def detach() -> Callable[..., None]:
@@ -275,7 +283,7 @@ def told_to_systemd() -> Callable[[], None]:
     """
     address = os.environ.pop("NOTIFY_SOCKET", "")
     if not address:
-        raise DaemonError("--systemd: NOTIFY_SOCKET is not set; a unit that starts this has Type=notify")
+        raise DaemonError("--systemd: NOTIFY_SOCKET is not set; set Type=notify in the systemd unit")
 
     def tell() -> None:
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
@@ -340,7 +348,7 @@ def on_signals(actions: dict[signal.Signals, Callable[[], Any]]) -> None:
     """
 
     def in_a_thread(number: int, frame: object) -> None:
-        helper(f"acts on {signal.Signals(number).name}", actions[signal.Signals(number)]).start()
+        helper(f"handles the signal {signal.Signals(number).name}", actions[signal.Signals(number)]).start()
 
     for number in WITHOUT_EFFECT:
         signal.signal(number, lambda *_: None)

@@ -84,5 +84,5 @@ class Relay:
                 self._characters -= len(self._lines[0])
                 return self._lines.popleft()
             lost, self._lost = self._lost, 0
-        log.error("log lines lost", lines=lost, reason="the log took none for too long")
+        log.error("log lines lost", lines=lost, reason="writes to the log were blocked for too long")
         return self._next(stays_s)

@@ -235,9 +235,9 @@ def reopen(file: LogFile | None) -> None:
     try:
         file.reopen()
     except OSError as error:
-        log.error("log not opened anew", reason=str(error))
+        log.error("cannot reopen the log file", reason=str(error))
     else:
-        log.info("log opened anew")
+        log.info("log file reopened")
 
 
 def follow_name(file: LogFile | None) -> None:

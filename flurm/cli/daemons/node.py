@@ -70,14 +70,14 @@ def node_name_of(config: Config, hostname: str, wanted: str | None, *, joins: bo
     if len(here) == 1:
         return here[0]
     if here:
-        raise DaemonError(f"slurm.conf has several nodes on {hostname}: say with -N which one, {', '.join(here)}")
-    raise DaemonError(f"slurm.conf has no node whose NodeHostname is {hostname}; say with -N which one this is")
+        raise DaemonError(f"slurm.conf has several nodes on {hostname}; select one with -N: {', '.join(here)}")
+    raise DaemonError(f"slurm.conf has no node whose NodeHostname is {hostname}; specify this node's name with -N")
 
 
 def _run(options: SlurmdOptions) -> int:
     """From the configuration to the end of the daemon."""
     if os.geteuid() != 0:
-        print(f"{SLURMD}: not run by root: jobs of other users cannot be started", file=sys.stderr)
+        print(f"{SLURMD}: not running as root: jobs of other users cannot be started", file=sys.stderr)
     served_files = ServedFiles(options.conf_server, CONFIGLESS_DIR) if options.conf_server is not None else None
     read_config = _reader(options, served_files)
     config = read_config()

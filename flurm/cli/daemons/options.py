@@ -129,9 +129,11 @@ def wait_for_file(name: str, path: Path) -> None:
     """Wait for a configuration file that is not there yet. Raises FileNotFoundError."""
     if path.exists():
         return
-    print(f"{name}: error: {path} is not there; waiting for it up to {PATIENCE_S:g} s", file=sys.stderr, flush=True)
+    print(f"{name}: error: {path} does not exist; waiting for it up to {PATIENCE_S:g} s", file=sys.stderr, flush=True)
     deadline_s = time.monotonic() + PATIENCE_S
     while not path.exists():
         if time.monotonic() > deadline_s:
-            raise FileNotFoundError(f"{path}: there is no such file; name the site's slurm.conf with -f or SLURM_CONF")
+            raise FileNotFoundError(
+                f"{path}: there is no such file; specify the path of slurm.conf with -f or SLURM_CONF"
+            )
         time.sleep(_POLL_S)

@@ -64,7 +64,9 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
     if needed := missing_address_space(CONTROLLER_BYTES, CONTROLLER_THREADS):
         from flurm.preparing import StartFailed
 
-        raise StartFailed(f"too little address space: raise `ulimit -v` to {needed >> 10} or more")
+        raise StartFailed(
+            f"the virtual memory limit is too low for this daemon: raise `ulimit -v` to {needed >> 10} or more"
+        )
     spare_address_space()
     started = threading.Event()
 
@@ -99,7 +101,7 @@ def announce(application: Application, **more: object) -> str:
     """Log that a controller serves, or what it waits for; returns the latter, nothing where it serves."""
     where = {"cluster": application.config.cluster_name, "address": address_of(application), **more}
     if awaited := application.await_service():
-        log.info("no clients are served yet", waits_for=awaited, **where)
+        log.info("controller started but is not serving clients yet", waits_for=awaited, **where)
     else:
         log.info("serving", **where)
     return awaited

@@ -48,10 +48,17 @@ _MARGIN = " " * 17
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(config_path: Path | None, as_json: bool) -> int:
-    """Check this machine, control groups, names, ports, keys and clocks, and say what to do.
+    """Check this host for problems and suggest fixes.
 
-    Changes nothing, and needs no running controller. A failure keeps FLURM from working, and makes the exit status 1; a
-    warning costs something; a note is good to know.
+    The checks cover the configuration, directories, cgroups, name resolution, ports, keys, clocks and the connection to
+    the cluster. They change nothing and need no running controller.
+
+    A failure prevents FLURM from working and sets the exit status to 1. A warning means that FLURM works with
+    limitations. A note is informational.
+
+    \b
+    Example:
+      flurm doctor
     """
     found = []
     for area, finding in _findings(config_path):
@@ -66,7 +73,7 @@ def command(config_path: Path | None, as_json: bool) -> int:
     elif failures or warnings:
         click.echo(f"\n{failures} failure{'s' * (failures != 1)}, {warnings} warning{'s' * (warnings != 1)}.")
     else:
-        click.echo("\nAll is well.")
+        click.echo("\nNo problems found.")
     return 1 if failures else 0
 
 
@@ -74,7 +81,12 @@ def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
     try:
         place = Place(config_path)
     except ConfigError as error:
-        yield "config", failure(config_error_text(error, config_path), "mend that first: all other checks go by it")
+        yield (
+            "config",
+            failure(
+                config_error_text(error, config_path), "fix the configuration first; all other checks depend on it"
+            ),
+        )
         return
     if config_path is None and (path := accounting.file_here(is_node_alone=place.is_node_alone)):
         yield from accounting.check(path)
@@ -82,15 +94,18 @@ def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
             yield from _of_areas(place, _OF_ANY_HOST if place.meant.slurm_conf else ())
             return
     file = place.config.source or place.config.slurm_conf or others_slurm_conf(place.config)
-    yield "config", ok(str(file or "no file: one machine, with the defaults"))
+    yield "config", ok(str(file or "no configuration file; using the defaults for a single machine"))
     yield from (("config", each) for each in _missing(place))
     yield from (("config", each) for each in _programs(place))
     slips = slips_beside(place.config.slurm_conf) if place.config.slurm_conf else []
     for each in place.config.warnings:
         if each in slips:
-            yield "config", failure(each, "mend that: flurmd does not start with it, and no reconfiguration is taken")
+            yield (
+                "config",
+                failure(each, "fix this error; until then flurmd cannot start and reconfiguration is refused"),
+            )
         else:
-            yield "config", warning(each, "see docs/configuration.md")
+            yield "config", warning(each, "see docs/administration/configuration.md")
     yield from _of_areas(place, AREAS)
 
 
@@ -106,7 +121,12 @@ def _of_areas(place: Place, areas: Iterable[str]) -> Iterator[tuple[str, Finding
         try:
             yield from ((area, finding) for finding in AREAS[area](place))
         except OSError as error:
-            yield area, warning(f"not all could be looked at: {told(error)}", "run this as the user that FLURM runs as")
+            yield (
+                area,
+                warning(
+                    f"some checks could not run: {told(error)}", "run `flurm doctor` as the user that FLURM runs as"
+                ),
+            )
 
 
 def _missing(place: Place) -> Iterator[Finding]:
@@ -118,10 +138,10 @@ def _missing(place: Place) -> Iterator[Finding]:
     if place.status is None and not config.slurm_user.isdecimal() and uid_of(config.slurm_user) is None:
         yield failure(
             f"SlurmUser={config.slurm_user}: there is no such user on this host",
-            "create it, with the same number on all hosts",
+            "create the user with the same UID on all hosts",
         )
     for each in missing_for_scripts(config) if is_controller else ():
-        yield failure(each, "mend that: no controller starts here without it")
+        yield failure(each, "fix this error; until then the controller cannot start on this host")
 
 
 def _programs(place: Place) -> Iterator[Finding]:
@@ -130,7 +150,7 @@ def _programs(place: Place) -> Iterator[Finding]:
     is_controller = not place.is_node_alone and (not config.controllers or config.own_address is not None)
     is_node = place.is_node_alone or config.embedded_node or bool(nodes_here(config.nodes, config.slurmd.node_name))
     for each in unrunnable(config, is_controller=is_controller, is_node=is_node):
-        yield warning(each, "mend the file, or the key: it fails each time that it is called")
+        yield warning(each, "fix the program or the setting that names it; until then every call of the program fails")
 
 
 def _show(area: str, finding: Finding) -> None:

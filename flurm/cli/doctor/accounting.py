@@ -31,7 +31,7 @@ def check(path: Path) -> Iterator[tuple[str, Finding]]:
     is_slurms = _slurms_own_runs()
     for area, found in _findings(path):
         if is_slurms and found.level is Level.FAILURE:
-            yield area, note(found.text, f"only where FLURM's slurmdbd is to replace Slurm's: {found.advice}")
+            yield area, note(found.text, f"this matters only if FLURM's slurmdbd will replace Slurm's: {found.advice}")
         else:
             yield area, found
 
@@ -50,7 +50,9 @@ def _findings(path: Path) -> Iterator[tuple[str, Finding]]:
         config = load_slurmdbd_conf(str(path)).config
     except ConfigError as error:
         say = failure if hosts_in(path) else warning  # it may be meant for no host
-        yield from (("config", say(str(each), "mend that: slurmdbd does not start with it")) for each in error.all)
+        yield from (
+            ("config", say(str(each), "fix this error; until then slurmdbd cannot start")) for each in error.all
+        )
         return
     yield "config", ok(str(path))
     try:
@@ -58,7 +60,7 @@ def _findings(path: Path) -> Iterator[tuple[str, Finding]]:
     except DaemonError as error:
         user = None
         yield "config", failure(*str(error).rsplit("; ", 1))
-    yield from (("config", warning(each, "see docs/flurmdbd.md")) for each in config.warnings)
+    yield from (("config", warning(each, "see docs/administration/flurmdbd.md")) for each in config.warnings)
     yield "ports", ports.of_accounting(config)
     yield from (("keys", each) for each in keys.of_accounting(config))
     if user is not None:
@@ -77,5 +79,8 @@ def _database(config: Config, user: User) -> Finding:
     except DaemonError as error:
         if str(error) == NOT_IMPORTED:
             return failure(*NOT_IMPORTED.split(": ", 1))
-        return warning(f"it cannot be used: {error}", "start it, or mend the Storage keys of slurmdbd.conf")
-    return ok("nothing in it keeps slurmdbd from starting")
+        return warning(
+            f"the accounting database cannot be used: {error}",
+            "start the database server, or fix the Storage settings in slurmdbd.conf",
+        )
+    return ok("the accounting database does not prevent slurmdbd from starting")

@@ -22,8 +22,8 @@ from protocol.errno import Errno
 
 OWN_NODE_S = 5.0
 """So long the node that a controller has brought along may take to register after `flurm start`."""
-_FIREWALL = "start it there, or open that port in the firewalls between"
-_CERTIFICATES = "see Certificates in docs/operations.md"
+_FIREWALL = "start the controller on that host, or open its port in the firewall"
+_CERTIFICATES = "see docs/administration/tls.md"
 
 
 def check(place: Place) -> Iterator[Finding]:
@@ -32,21 +32,30 @@ def check(place: Place) -> Iterator[Finding]:
     if is_silent and place.status is None and len(place.addresses) == 1 and not place.is_node_alone:
         start = f"`{starter_of(place.config)}`"
         if host := started_elsewhere(place.config):
-            yield warning(f"the controller was started on {host}, and not stopped", f"ask there, or {start}")
+            yield warning(
+                f"the controller was started on {host} and may still be running there",
+                f"run `flurm doctor` on that host, or start a controller here with {start}",
+            )
             return
         if is_started(place.config.state_dir):
-            yield warning("the controller has ended without being stopped", f"see {place.config.log_dir}; {start}")
+            yield warning(
+                "the controller exited without a clean shutdown",
+                f"check the logs in {place.config.log_dir}, then run {start}",
+            )
             return
         if place.meant.slurm_conf is None or place.meant.slurm_conf.startswith((place.config.state_dir, MACHINE_STATE)):
-            yield note("no controller runs", "`flurm start`")
+            yield note("no controller is running", "start one with `flurm start`")
             return
     if not place.answers:
-        yield warning("no controller was asked: this user has no credential", "`flurm sinfo` tells where it looks")
+        yield warning(
+            "the controllers were not checked, because this user cannot create an authentication credential",
+            "run `flurm sinfo` to see which key or socket is missing",
+        )
     awaited = what_for(place.status, place.config) if place.status is not None else ""
     own = f"{place.config.slurmctld_host}:{place.config.slurmctld_port}"
     if awaited:
         yield (warning if place.is_served else failure)(
-            "this controller runs and serves no clients", f"it waits {awaited}"
+            "this controller is running but is not serving clients", f"the controller is waiting {awaited}"
         )
     distrusted = _distrusted(place)
     for each in place.answers:
@@ -55,10 +64,11 @@ def check(place: Place) -> Iterator[Finding]:
         elif not (awaited and each.where == own):
             yield _controller(each, place.is_served)
     if place.status is not None and place.status["status"] != "healthy":
-        yield warning(f"the controller is {place.status['status']}", "`flurm status` tells why")
+        yield warning(f"the controller is {place.status['status']}", "run `flurm status` to see the reason")
     for label, text in troubles(place.status or {}):
         yield warning(
-            f"{label}: {text}", f"`flurm status` shows it for as long as it lasts; see {place.config.log_dir}"
+            f"{label}: {text}",
+            f"check the logs in {place.config.log_dir}; `flurm status` reports the problem until it is resolved",
         )
     if place.controller is not None and place.is_served:
         yield _nodes(place.controller, OWN_NODE_S if place.status and place.config.embedded_node else 0)
@@ -68,7 +78,7 @@ def _distrusted(place: Place) -> dict[str, str]:
     """What is wrong with each controller that runs and is at odds with this one about a certificate, by its address."""
     reasons = (place.status or {}).get("distrust", {})
     return {
-        f"{bracketed(each.host)}:{each.port}": f"with {name} a certificate is not accepted: {reasons[name]}"
+        f"{bracketed(each.host)}:{each.port}": f"TLS verification with controller {name} failed: {reasons[name]}"
         for name, each in zip(place.config.members(), place.config.all_controllers, strict=False)
         if name in reasons
     }
@@ -81,9 +91,12 @@ def _controller(answer: Answer, others_serve: bool) -> Finding:
     if answer.refusal.unreachable:
         return say(f"no controller answers at {answer.where}", _FIREWALL)
     if answer.refusal.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
-        advice = "give both hosts the same key, and compare `date` on them"
+        advice = "install the same key on both hosts, and check that their clocks agree"
         return failure(f"the controller at {answer.where} refuses this host's credentials", advice)
-    return say(f"the controller at {answer.where} says: {answer.refusal}", "`flurm status` there tells why")
+    return say(
+        f"the controller at {answer.where} returned an error: {answer.refusal}",
+        "run `flurm status` on that host to see the reason",
+    )
 
 
 def _nodes(controller: Controller, patience_s: float) -> Finding:
@@ -95,11 +108,11 @@ def _nodes(controller: Controller, patience_s: float) -> Finding:
                 break
             time.sleep(0.1)
     except Refused as refusal:
-        return note(f"the nodes are not shown: {refusal}", "ask as an operator")
+        return note(f"cannot list the nodes: {refusal}", "run `flurm doctor` as an operator or root")
     away = [visible(each.name or "") for each in nodes if _takes_no_jobs(each.node_state)]
     if away:
-        advice = f"`flurm sinfo -R` has reasons; `flurm nodes register-test {away[0]}` tries one step by step"
-        return warning(f"{len(away)} of {len(nodes)} nodes take no jobs: {some(away)}", advice)
+        advice = f"run `flurm sinfo -R` for the reasons, or `flurm nodes register-test {away[0]}` to test that node"
+        return warning(f"{len(away)} of {len(nodes)} nodes cannot run new jobs: {some(away)}", advice)
     return ok(f"{len(nodes)} node{'s' * (len(nodes) != 1)} in service")
 
 

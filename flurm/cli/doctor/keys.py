@@ -23,20 +23,20 @@ def check(place: Place) -> Iterator[Finding]:
     """Findings about keys."""
     config = place.config
     if place.is_served and place.status is None:
-        yield ok("the controller takes this user's credentials")
+        yield ok("the controller accepts this user's credentials")
         return
     yield _main_key(config, is_guest=place.is_node_alone)
     if is_key_withheld(config):
         yield warning(
-            f"a munged at {SYSTEM_SOCKET} has a key that this user may not read, so FLURM has another",
-            "give Slurm's own commands the SLURM_CONF that `flurm start` prints",
+            f"this user cannot read the key of the munged at {SYSTEM_SOCKET}, so FLURM uses a different MUNGE key",
+            "to use Slurm's client commands, set SLURM_CONF to the path that `flurm start` prints",
         )
     if place.is_node_alone:
         return
     yield from _of_tokens(config)
     if len(config.controllers) > 1 and config.own_address is None and not os.access(config.raft_certificate, os.F_OK):
-        advice = f"where it is to be one, give it an entry in `controllers` as {config.controller_name}"
-        yield note("this host is none of the controllers, and needs no certificate", advice)
+        advice = f"to make this host a controller, add it to `controllers` as {config.controller_name}"
+        yield note("this host is not a controller, so it needs no certificate", advice)
     else:
         yield from _certificates(config)
 
@@ -50,7 +50,10 @@ def of_accounting(config: Config) -> Iterator[Finding]:
 def _main_key(config: Config, *, is_guest: bool) -> Finding:
     """A guest has no use for a key of its own making: it needs that of a controller."""
     if config.auth_type == "none":
-        return warning("auth_type is none: everybody is believed to be who he says", "leave auth_type out")
+        return warning(
+            "auth_type is none: requests are not authenticated, so anyone can act as any user",
+            "remove auth_type from the configuration to use MUNGE authentication",
+        )
     if config.auth_type == "slurm":
         return _key(config, "slurm_key", slurm_key_path(config), is_guest, lowest_bytes=1, forbidden=NOT_FOR_OTHERS)
     return _key(config, "munge_key", munge_key_path(config), is_guest)
@@ -65,17 +68,22 @@ def _of_tokens(config: Config) -> Iterator[Finding]:
 def _key(config: Config, name: str, path: str, is_guest: bool = False, **demands: int) -> Finding:
     if getattr(config, name) is None and path.startswith(config.state_dir) and not os.access(path, os.F_OK):
         if is_guest or len(config.controllers) > 1:
-            advice = f"copy the key of the first controller here and name it as {name}: all hosts need the same"
+            advice = (
+                f"copy the key of the first controller to this host and set {name} to its path; all hosts need the "
+                "same key"
+            )
             return (failure if is_guest else warning)(f"there is no key at {path}", advice)
-        return ok(f"the first start makes one: {path}")
+        return ok(f"the authentication key will be created at the first start: {path}")
     try:
         read_key(path, name, **demands)
         if name == "slurm_key" and path.endswith(SUFFIX):
             KeySet(path)
     except ConfigError as error:
         wrong, _, advice = error.expected.partition("; ")
-        needed = "a sound set of keys" if path.endswith(SUFFIX) else "a key of random bytes"
-        return failure(f"{name} {path}: {wrong}", advice or f"put {needed} there, the same on all hosts")
+        needed = "a valid JSON Web Key Set" if path.endswith(SUFFIX) else "a key of random bytes"
+        return failure(
+            f"{name} {path}: {wrong}", advice or f"put {needed} in that file, and use the same file on all hosts"
+        )
     return ok(f"{name} {path}")
 
 
@@ -85,7 +93,7 @@ def _provider(config: Config) -> Iterator[Finding]:
             yield ok(f"jwks {config.jwks}")
     except ConfigError as error:
         wrong, _, advice = error.expected.partition("; ")
-        yield failure(f"jwks {config.jwks}: {wrong}", advice or "fetch the provider's public keys again")
+        yield failure(f"jwks {config.jwks}: {wrong}", advice or "download the identity provider's public keys again")
 
 
 def _certificates(config: Config) -> Iterator[Finding]:
@@ -100,15 +108,19 @@ def _certificates(config: Config) -> Iterator[Finding]:
         described = {config.raft_ca: issuer, config.raft_certificate: describe(own)}
     except (ConfigError, CertificateError) as error:
         wrong, _, advice = str(error).partition("; ")
-        yield failure(wrong, advice or "see Several controllers in docs/operations.md")
+        yield failure(wrong, advice or "see docs/administration/tls.md")
         return
     if Path(config.raft_key).stat().st_mode & NOT_FOR_OTHERS:
-        yield warning(f"{config.raft_key} is open to everybody", f"chmod o= {config.raft_key}")
+        yield warning(f"the private key {config.raft_key} is accessible to all users", f"chmod o= {config.raft_key}")
     for path, it in described.items():
         days = (it.until_s - time.time()) / _DAY_S
-        renew = "`flurm cert ca` makes another" if it.kind == "authority" else "`flurm cert renew --ca DIR`"
+        renew = (
+            "create a new certificate authority with `flurm cert ca`"
+            if it.kind == "authority"
+            else "renew the certificate with `flurm cert renew --ca DIR`"
+        )
         if it.from_s > time.time():
-            yield failure(f"{path} is not valid yet", "set this host's clock")
+            yield failure(f"{path} is not valid yet", "check this host's clock")
         elif days < 0:
             yield failure(f"{path} has expired", renew)
         elif days < SOON_DAYS:

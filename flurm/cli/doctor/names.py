@@ -24,28 +24,38 @@ def check(place: Place) -> Iterator[Finding]:
     found = _resolved(list(dict.fromkeys([own, *hosts])))
     unknown, slow = [each for each in hosts if found.get(each) == []], [each for each in hosts if each not in found]
     if unknown:
-        yield failure(f"no address is known of {some(unknown)}", "add to /etc/hosts or DNS, or configure addresses")
+        yield failure(
+            f"cannot resolve the host name of {some(unknown)}",
+            "add the names to /etc/hosts or DNS, or use IP addresses in the configuration",
+        )
     if slow:
-        yield warning(f"no answer in {PATIENCE_S:g} s for {some(slow)}", "check the servers in /etc/resolv.conf")
+        yield warning(
+            f"name resolution timed out after {PATIENCE_S:g} s for {some(slow)}",
+            "check the servers in /etc/resolv.conf",
+        )
     if not unknown and not slow:
-        yield ok(f"every configured host has an address: {some(hosts or ['localhost'])}")
+        yield ok(f"all configured host names resolve: {some(hosts or ['localhost'])}")
     if not found.get(own) and own not in hosts:
-        advice = f"add `127.0.1.1 {own}` to /etc/hosts, or its address where other hosts are to reach it"
-        yield note(f"no address is known of this host's name, {own}: Slurm's own programs and MPI want one", advice)
+        advice = (
+            f"add `127.0.1.1 {own}` to /etc/hosts; use the host's network address instead if other hosts must reach it"
+        )
+        yield note(f"cannot resolve this host's name, {own}; Slurm's own programs and MPI need it to resolve", advice)
     afar = [each for each in place.other_hosts if not all(map(is_loopback, found.get(each) or []))]
     for host in controllers if afar and not place.is_node_alone and place.meant is place.config else ():
         if (addresses := found.get(host)) and all(map(is_loopback, addresses)):
             yield failure(
-                f"the controller's name, {host}, means {addresses[0]} here, which {some(afar)} cannot reach",
-                "set slurmctld_host to an address on the cluster's network, or mend /etc/hosts",
+                f"the controller's name, {host}, resolves to the loopback address {addresses[0]}, which {some(afar)} "
+                "cannot reach",
+                "set slurmctld_host to an address on the cluster's network, or fix /etc/hosts",
             )
     at_loopback = [
         each.name for each in place.meant.nodes if each.address == "localhost" or is_loopback(each.address or "")
     ]
     if at_loopback and len({*controllers} & {*afar}) > 1:
         yield failure(
-            f"the address of {some(at_loopback)} is the loopback, which is another host for each controller",
-            "give an address on the cluster's network, in the files of all controllers",
+            f"node {some(at_loopback)} has a loopback address, so each controller would connect to its own host "
+            "instead",
+            "set the node's network address in the configuration of every controller",
         )
 
 
@@ -63,7 +73,7 @@ def _resolved(hosts: Sequence[str]) -> dict[str, list[str]]:
                 except (OSError, UnicodeError):
                     found[host] = []
 
-    threads, until_s = [helper("resolves names", resolve) for _ in hosts[:AT_ONCE]], time.monotonic() + PATIENCE_S
+    threads, until_s = [helper("resolves host names", resolve) for _ in hosts[:AT_ONCE]], time.monotonic() + PATIENCE_S
     for thread in threads:
         thread.start()
     for thread in threads:

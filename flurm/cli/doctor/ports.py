@@ -30,19 +30,21 @@ def check(place: Place) -> Iterator[Finding]:
         if reason := place.status.get("page_failure"):
             yield _no_page(f"http_port {config.http_port}: {reason}", page_advice(reason))
         else:
-            yield ok(f"held by the running controller, pid {place.status['pid']}: {listed}")
+            yield ok(f"ports held by the running controller, pid {place.status['pid']}: {listed}")
     elif place.is_served and not place.is_node_alone and len(place.addresses) == 1:
-        yield ok("none is needed here: a controller answers, which is not this user's")
+        yield ok("no free ports are needed, because you use a controller run by another user or host")
     elif refused := [found for each in wanted if (found := _refused(config, *each))]:
         yield from refused
     else:
-        yield ok(f"can be had: {listed}")
+        yield ok(f"the required ports are available: {listed}")
 
 
 def of_accounting(config: Config) -> Finding:
     """About the port of the daemon that slurmdbd.conf configures so."""
     port = config.slurmctld_port
-    return _refused(config, _DBD_PORT, config.slurmctld_host, port) or ok(f"can be had: {port} ({_DBD_PORT})")
+    return _refused(config, _DBD_PORT, config.slurmctld_host, port) or ok(
+        f"the required port is available: {port} ({_DBD_PORT})"
+    )
 
 
 def _wanted(place: Place) -> list[tuple[str, str, int]]:
@@ -72,16 +74,18 @@ def _refused(config: Config, key: str, host: str, port: int) -> Finding | None:
             holder = _holder(port)
             if config.slurm_conf is not None and holder.startswith(f"{_SITES_DAEMONS.get(key)} "):
                 return ok(f"{key} {port} is held by {holder}")
-            return say(f"{key} {port} is taken by {holder}", f"end that, or set another {key} {setting}")
+            return say(f"{key} {port} is taken by {holder}", f"stop that program, or set another {key} {setting}")
         if error.errno == errno.EACCES:
-            return say(f"{key} {port} is for root", f"set a {key} above 1023 {setting}")
+            return say(f"{key} {port} is a privileged port that only root can use", f"set a {key} above 1023 {setting}")
         name = {"http_port": "http_host", _DBD_PORT: "DbdAddr"}.get(key, "slurmctld_host")
-        return say(f"{key} {port}: {host} is no address of this host", f"set {name} to one {setting}")
+        return say(
+            f"{key} {port}: {host} is not an address of this host", f"set {name} to an address of this host {setting}"
+        )
     return None
 
 
 def _no_page(text: str, advice: str) -> Finding:
-    return warning(f"{text}: no page and no metrics", advice)
+    return warning(f"{text}; the web UI and metrics are unavailable", advice)
 
 
 def _holder(port: int) -> str:
