@@ -200,5 +200,5 @@ def _show(report: check.Report) -> None:
             click.echo(f"{name.replace('_', ' '):<11} {told}")
     damage = sum(finding.severity is check.Severity.DAMAGE for finding in report.findings)
     beside = " (read without locking)" if report.running else ""
-    verdict = f"{damage} damaged item{'s' * (damage != 1)} found" if damage else "nothing is damaged"
+    verdict = f"damaged items: {damage}" if damage else "nothing is damaged"
     click.echo(f"{report.directory}{beside}: {verdict}")

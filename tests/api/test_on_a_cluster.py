@@ -380,7 +380,7 @@ def test_a_job_that_the_controller_has_forgotten_is_had_from_the_history(tmp_pat
         assert (array.wait(), [each.exit_code for each in array.tasks()]) == (2, [2, 1, 0])
         job.cancel()
         assert flurm_command("logs", str(job)).stdout == "kept\n"
-        assert flurm_command("why", str(job)).stdout == f"Job {job} does not wait: it is FAILED.\n"
+        assert flurm_command("why", str(job)).stdout == f"Job {job} is not pending: it is FAILED.\n"
 
 
 @thorough_only

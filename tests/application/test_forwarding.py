@@ -196,7 +196,7 @@ def test_the_console_of_any_controller_drains_and_without_a_majority_says_so_at_
                 call()
         assert time.monotonic() - began_s < proposals.PATIENCE_S
         place = Place(cluster.controllers["c2"].config_path)
-        assert any("waits for a majority" in str(finding) for finding in doctor.check(place))
+        assert any("is waiting for a majority" in str(finding) for finding in doctor.check(place))
 
 
 def with_an_odd_key(place):

@@ -111,11 +111,13 @@ def test_start_says_what_a_controller_waits_for_and_leaves_it_waiting(cluster):
     started = flurm("start", path)
     try:
         assert started.exit_code == 0, started.output
-        assert "c4 is up" in started.output and "waits to be added" in started.output and addition in started.output
+        assert (
+            "c4 is up" in started.output and "is waiting to be added" in started.output and addition in started.output
+        )
         assert addition in flurm("status", path).output
         assert flurm(addition.removeprefix("flurm "), cluster.controllers["c3"].config_path).exit_code == 0
         until(lambda: flurm("status", path).exit_code == 0)
-        assert "waits" not in flurm("status", path).output
+        assert "waiting" not in flurm("status", path).output
     finally:
         flurm("stop", path)
 

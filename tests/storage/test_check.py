@@ -104,7 +104,7 @@ def test_every_damaged_file_is_told_with_its_place_and_what_to_do(directory):
     }
     assert all(finding.advice for finding in found)
     status, told = storage("check", directory)
-    assert (status, told.splitlines()[-1]) == (1, f"{directory}: {len(found)} damaged")
+    assert (status, told.splitlines()[-1]) == (1, f"{directory}: damaged items: {len(found)}")
     assert "offset" in told and "Restore" in told
 
 
