@@ -19,7 +19,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench specs $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run native compiled test thorough goldens lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
+.PHONY: help demo demo-failover run native compiled test thorough goldens lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -41,6 +41,9 @@ native: $(RUNS) ## rebuild the C extensions (other targets do this when the C so
 
 demo: $(RUNS) $(NATIVE) ## start a cluster, run `echo Hello FLURM` on it, show its output and the queue, stop it
 	@$(PY) -m flurm.cli.demo
+
+demo-failover: $(RUNS) $(NATIVE) ## start three controllers, kill the leader, and check that every job runs exactly once
+	@$(PY) -m flurm.cli.demo_failover
 
 run: $(RUNS) $(NATIVE) ## run the demo and keep its cluster running until interrupted
 	@$(PY) -m flurm.cli.demo --stay

@@ -8,7 +8,9 @@ own `sbatch` and `squeue` are installed they get a job of theirs.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
+import random
 import shlex
 import shutil
 import signal
@@ -23,12 +25,14 @@ from flurm.os_errors import told
 
 DIRECTORY = Path(".demo")
 JOB_TIMEOUT_S = 30.0
+PORTS = range(10_000, 20_000)
+"""Below the ephemeral range, so that no outgoing connection takes a port before its daemon listens on it."""
 
 
 def main(argv: list[str] | None = None) -> int:
     """Run the demonstration; 0 when the job has printed what it should."""
-    parser = argparse.ArgumentParser(prog="demo", description="Start a cluster, run a job on it, show both.")
-    parser.add_argument("--stay", action="store_true", help="stay in the foreground until interrupted")
+    parser = argparse.ArgumentParser(prog="demo", description="Start a demo cluster and run a job on it.")
+    parser.add_argument("--stay", action="store_true", help="keep the cluster running until Ctrl-C")
     stay = parser.parse_args(argv).stay
     try:
         return _demonstrate(stay)
@@ -55,7 +59,8 @@ def _demonstrate(stay: bool) -> int:
         stopped = _flurm(config, "stop", quiet=True)  # first of all: nobody may read any more
         print(f"$ flurm stop\n{stopped.stdout}", end="", flush=True)
     if succeeded and not stay:
-        print("\n`make run` keeps such a cluster, with its page; `pipx install .` gives you the command `flurm`.")
+        print("\n`make run` starts the same cluster and keeps it running, so that you can open its web UI.")
+        print("`make demo-failover` demonstrates a controller failover. `pipx install .` installs the `flurm` command.")
     return 0 if succeeded else 1
 
 
@@ -65,10 +70,10 @@ def _prepare() -> Path:
             shutil.rmtree(DIRECTORY)
         DIRECTORY.mkdir(mode=0o755)
     except OSError as error:
-        where, advice = DIRECTORY.absolute(), "remove it, or work in a checkout of your own"
-        raise SystemExit(f"cannot make {where} anew ({told(error)}); {advice}") from error
+        where, advice = DIRECTORY.absolute(), "remove it, or use a checkout that you can write to"
+        raise SystemExit(f"cannot recreate the demo directory {where} ({told(error)}); {advice}") from error
     home = DIRECTORY.resolve()
-    ports = _free_ports(4)
+    ports = free_ports(4)
     config = home / "flurm.toml"
     config.write_text(
         "[flurm]\n"
@@ -85,12 +90,15 @@ def _prepare() -> Path:
     return config
 
 
-def _free_ports(count: int) -> list[int]:
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [one.getsockname()[1] for one in held]
-    for one in held:
-        one.close()
-    return ports
+def free_ports(count: int) -> list[int]:
+    """Return distinct loopback ports that are free now."""
+    ports: list[int] = []
+    for port in random.sample(PORTS, len(PORTS)):
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            ports.append(port)
+        if len(ports) == count:
+            return ports
+    raise SystemExit(f"the demo needs {count} free ports on 127.0.0.1 between {PORTS[0]} and {PORTS[-1]}")
 
 
 def _flurm(config: Path, command: str, *arguments: str, quiet: bool = False) -> subprocess.CompletedProcess[str]:
@@ -123,7 +131,7 @@ def _run_a_job(config: Path) -> bool:
     printed = _show_output(job_id)
     _flurm(config, "squeue", "-t", "all")
     if printed != "Hello FLURM\n":
-        print(f"the job did not print what it should; see {DIRECTORY}/log", file=sys.stderr)
+        print(f"the demo job did not print 'Hello FLURM'; see {DIRECTORY}/log", file=sys.stderr)
         return False
     return True
 
@@ -138,7 +146,7 @@ def _run_with_slurms_own(slurm_conf: Path) -> None:
     """
     if not (shutil.which("sbatch") and shutil.which("squeue")):
         return
-    print(f"\nSlurm's own clients:\n$ export SLURM_CONF={slurm_conf}")
+    print(f"\nSlurm's commands work with this cluster too:\n$ export SLURM_CONF={slurm_conf}")
 
     def client(*words: str, quiet: bool = False) -> str:
         if not quiet:
@@ -155,7 +163,7 @@ def _run_with_slurms_own(slurm_conf: Path) -> None:
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            print(f"{words[0]} has not ended in {JOB_TIMEOUT_S:g} s", flush=True)
+            print(f"{words[0]} did not finish within {JOB_TIMEOUT_S:g} s", flush=True)
             return ""
         if not quiet or done.returncode:
             print(done.stdout, done.stderr, sep="", end="", flush=True)
@@ -184,10 +192,10 @@ def _show_output(job_id: str) -> str:
 
 
 def _stay(config: Path, slurm_conf: Path) -> None:
-    print(f"\nFLURM goes on. In another terminal:\n  export FLURM_CONF={config}")
+    print(f"\nThe demo cluster is running. To use it from another terminal:\n  export FLURM_CONF={config}")
     print(f"  {Path(sys.executable).with_name('flurm')} tree")
-    print(f"or, with Slurm's own clients:\n  export SLURM_CONF={slurm_conf}\n  sbatch --wrap hostname; squeue")
-    print("Ctrl-C stops it.", flush=True)
+    print(f"or, with Slurm's commands:\n  export SLURM_CONF={slurm_conf}\n  sbatch --wrap hostname; squeue")
+    print("Press Ctrl-C to stop the cluster.", flush=True)
     ends = {signal.SIGINT, signal.SIGTERM}
     signal.pthread_sigmask(signal.SIG_BLOCK, ends)
     signal.sigwait(ends)

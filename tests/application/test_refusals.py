@@ -133,7 +133,7 @@ def test_a_daemon_names_the_whole_path_that_it_may_not_use(place):
 
 def test_the_demonstration_says_what_is_in_its_way(place):
     Path(".demo").write_text("somebody's")
-    with pytest.raises(SystemExit, match=r"cannot make .*/\.demo anew \(.*Not a directory.*\); remove it"):
+    with pytest.raises(SystemExit, match=r"cannot recreate .*/\.demo \(.*Not a directory.*\); remove it"):
         demo.main([])
     assert Path(".demo").read_text() == "somebody's"
 
