@@ -113,7 +113,9 @@ def test_the_first_screen_ends_with_a_jobs_output_and_the_page(suite, checkout, 
 @needs_micromamba
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="that C library is fetched for x86_64")
 def test_so_it_does_by_rockys_line_without_a_compiler_on_the_c_library_of_almalinux(checkout, place):
-    (line,) = re.findall(r"^\| Rocky.*`(pipx install .*?)`", (ROOT / "docs/install.md").read_text(), re.M)
+    (line,) = re.findall(
+        r"^\| Rocky.*`(pipx install .*?)`", (ROOT / "docs/getting-started/install.md").read_text(), re.M
+    )
     machine = roots.Machine(roots.like_almalinux(place / "bare"), place, checkout)
     assert "\nnative core not built" in follow_the_readme(machine, [line], first_screen()[1])
 
@@ -129,7 +131,7 @@ def test_the_demonstration_tells_how_far_it_is_and_installs_no_tools_of_develope
 
 @thorough_only
 def test_uv_installs_it_too(checkout, tmp_path):
-    (line,) = set(re.findall(r"\| `(uv tool install .*?)`", (ROOT / "docs/install.md").read_text()))
+    (line,) = set(re.findall(r"\| `(uv tool install .*?)`", (ROOT / "docs/getting-started/install.md").read_text()))
     typed(f"{sys.executable} -m pip install -q --target {tmp_path}/uv uv", tmp_path)
     printed = typed(
         f"{line}; cd {tmp_path}; flurm start; trap 'flurm stop' EXIT; flurm run echo Hello FLURM",

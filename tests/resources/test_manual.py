@@ -1,4 +1,4 @@
-"""The first steps of docs/resources.md with FLURM's own commands, and what else that page says of `flurmd`."""
+"""The examples of docs/user-guide/gpus.md, and what docs/administration/resources.md says about `flurmd`."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,7 @@ from tests.accounting.office import Cast, Office, why_not
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
-PAGE = (Path(__file__).parents[2] / "docs" / "resources.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "user-guide" / "gpus.md").read_text()
 CONF = (
     "GresTypes=gpu", "AccountingStorageTRES=gres/gpu", "gres.conf: Name=gpu File=/mnt/dev/card[0-1]",
     "JobContainerType=job_container/tmpfs", "job_container.conf: Dirs=/dev/shm,/mnt/scratch",

@@ -1,4 +1,4 @@
-"""Takes the pictures of docs/web.md anew: `python -m tests.web.pictures`. Needs Chromium and pngquant."""
+"""Regenerate the screenshots in docs/images: `python -m tests.web.pictures`. Needs Chromium and pngquant."""
 
 from __future__ import annotations
 
@@ -11,14 +11,7 @@ from tests.faults.daemons import Daemons
 from tests.web.browser import chromium, tab
 from tests.web.stage import Stage, campus, token_of
 
-DOCS = Path(__file__).parents[2] / "docs"
-OF_THE_CAMPUS = (
-    ("desk", "light", "/?sort=-submitted"),
-    ("tablet", "light", "/timetable"),
-    ("tablet", "dark", "/nodes"),
-    ("phone", "dark", "/?sort=-submitted"),
-)
-OF_A_JOB = (("desk", "dark"), ("phone", "light"))
+IMAGES = Path(__file__).parents[2] / "docs" / "images"
 SCRIPT = """\
 #!/usr/bin/env python3
 #SBATCH --job-name=train --cpus-per-task=2 --mem=512M --time=10
@@ -38,7 +31,7 @@ def take(browser, port: int, token: str, size: str, scheme: str, path: str) -> N
     with tab(browser, port, size, color_scheme=scheme) as page:
         page.goto(f"/login?back={path}#{token}", wait_until="commit")
         page.wait_for_selector("#live.good")
-        (DOCS / f"web-{size}-{scheme}.png").write_bytes(
+        (IMAGES / f"web-{size}-{scheme}.png").write_bytes(
             subprocess.run(
                 ["pngquant", "--nofs", "--speed=1", "160"], input=page.screenshot(), capture_output=True, check=True
             ).stdout
@@ -50,8 +43,7 @@ def main() -> None:
         with running(Path(folder)) as controller:
             stage = Stage(controller)
             stage.show(campus())
-            for size, scheme, path in OF_THE_CAMPUS:
-                take(browser, stage.port, token_of(stage.env, "root"), size, scheme, path)
+            take(browser, stage.port, token_of(stage.env, "root"), "desk", "light", "/?sort=-submitted")
             stage.servers.stop()
         with Daemons(cluster_name="aurora") as cluster, tab(browser, cluster.http_port) as page:
             token = cluster.run("login").stdout.strip().partition("#")[2]
@@ -60,8 +52,7 @@ def main() -> None:
             page.get_by_label("Directory").fill(folder)
             page.get_by_role("button", name="Submit").click()
             page.locator("#tail", has_text="epoch  40").wait_for(timeout=120_000)
-            for size, scheme in OF_A_JOB:
-                take(browser, cluster.http_port, token, size, scheme, "/jobs/1")
+            take(browser, cluster.http_port, token, "desk", "dark", "/jobs/1")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A hundred thousand jobs on five thousand nodes. With `-s` this prints the figures of docs/web.md."""
+"""A hundred thousand jobs on five thousand nodes. With `-s` this prints the rendering time of each page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages that people look at in a browser (docs/web.md).
+"""The pages that people look at in a browser (docs/user-guide/web-ui.md).
 
 A page is a module and a template of the same name, listed in `flurm.web.page`. Its `view(visit)` gives the template its
 values, and waits for nothing; where something has to be asked for first, its `gather(visit)` does that. The same page
