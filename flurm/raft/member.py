@@ -73,7 +73,7 @@ class Following(msgspec.Struct):
 
 
 class Joining(msgspec.Struct):
-    """What a member with new storage has learned from its peers since it started."""
+    """The probe replies and the catch-up target of a member with new storage."""
 
     storage_id: str
     replies: dict[str, ProbeReply] = {}

@@ -39,7 +39,7 @@ class RequestVote(Message, frozen=True, tag=True):
 
 
 class ProbeReply(Message, frozen=True, tag=True):
-    """What the sender's storage holds. Earlier releases never probe, so they never receive this message."""
+    """The state of the sender's storage. Earlier releases never probe, so they never receive this message."""
 
     probe: str
     state: StorageState

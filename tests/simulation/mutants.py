@@ -23,7 +23,12 @@ def forget_the_vote_in_a_restart(patch: Any) -> None:
     recovered = RaftServer._recovered
 
     def forgetful(server, event):
-        recovered(server, msgspec.structs.replace(event, hard_state=HardState(event.hard_state.term)))
+        recovered(
+            server,
+            msgspec.structs.replace(
+                event, hard_state=HardState(event.hard_state.term, None, event.hard_state.identity)
+            ),
+        )
 
     patch.setattr(RaftServer, "_recovered", forgetful)
 
@@ -33,7 +38,7 @@ def forget_the_term_in_a_restart(patch: Any) -> None:
 
     def forgetful(server, event):
         term = event.entries[-1].term if event.entries else event.snapshot_term
-        recovered(server, msgspec.structs.replace(event, hard_state=HardState(term)))
+        recovered(server, msgspec.structs.replace(event, hard_state=HardState(term, None, event.hard_state.identity)))
 
     patch.setattr(RaftServer, "_recovered", forgetful)
 
@@ -206,5 +211,5 @@ WIPE_MUTANTS: dict[str, Callable[[Any], None]] = {
 }
 """Bugs that only show when disks are wiped."""
 
-ENOUGH = 300
+ENOUGH = 600
 """Within so many seeds every planted bug shows."""
