@@ -8,6 +8,7 @@ is taken for a file that was cut short, and refused where it would end a job.
 
 from immutables import Map
 
+from flurm.core import rejection_texts
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import Configure
 from flurm.core.effects import Effect, PingNodes, ScheduleSoon
@@ -45,11 +46,14 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
         return _configured(cluster, command)
     name, new_name = cluster.settings.cluster_name, command.settings.cluster_name
     if new_name != name and cluster.fingerprint and not command.keep_changes:  # accounts and history go by it
-        return rejected(cluster, Refusal.INVALID_ARGUMENT, f"this is {name}: to name it {new_name} takes a restart")
+        text = rejection_texts.CLUSTER_RENAMED.render(cluster, old=name, new=new_name)
+        return rejected(cluster, Refusal.INVALID_ARGUMENT, text)
     outcome = _configured(cluster, command)
     if not (command.nodes and command.partitions) and (lost := _unfinished(cluster) - _unfinished(outcome.cluster)):
-        text = f"it names no {'partition' if command.nodes else 'node'}, and would end {lost} of the jobs"
-        return rejected(cluster, Refusal.INVALID_ARGUMENT, f"{text}; if that is meant, cancel them first")
+        text = rejection_texts.EMPTY_CONFIGURATION.render(
+            cluster, kind="partition" if command.nodes else "node", count=lost
+        )
+        return rejected(cluster, Refusal.INVALID_ARGUMENT, text)
     return outcome
 
 

@@ -12,12 +12,13 @@ To change what `apply` does:
 2. a `migrate` function turns the state over at the switch, where the new version wants it otherwise.
 3. who proposes a command, or a field of one, that came with version n looks first whether
    `cluster.machine_version >= n`: controllers that are older cannot read it.
-4. a version may be taken out, with its rules, when no cluster is supposed to come from it any more: `VERSIONS` then
+4. freeze the new version with `python -m tests.upgrade.frozen` before it reaches main. From then on, the tests fail if
+   any reply, state or stored name of that version changes.
+5. a version may be taken out, with its rules, when no cluster is supposed to come from it any more: `VERSIONS` then
    begins with a later one, and older clusters are refused.
 
-Controllers of the first release never run beside later ones (docs/upgrading.md), but their logs are read, which are of
-version 1: a rule may change without a new version only where it still does what was acknowledged, and refuses what was
-refused. `tests/upgrade/test_replay.py` tries that; texts that were refused then are in `flurm.core.first_release`.
+Controllers of the first release never run beside later ones (docs/upgrading.md), but their logs are read as version 1.
+`flurm.core.first_release` converts their format, and `tests/upgrade/test_replay.py` compares the results.
 
 What does not touch `apply` (the scheduler, the wire, everything in actors) needs no version: there the leader decides.
 """
@@ -177,6 +178,16 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version(), 3: Version()}
   (`flurm.core.nodes.ordered_states`);
 - a reservation replaces nodes that have left its partition, and the one node of its cores
   (`flurm.core.reservations.upkeep`).
+
+Version 3 differs from version 2 as follows:
+
+- A batch job that a SPANK plugin rejects fails if it may not be requeued, and is held after MaxBatchRequeue attempts
+  (`flurm.core.jobs.lifecycle`).
+- A plan can hold a job that exceeds the scheduling budget (`Outlook.hold_revision`).
+- The pools of long texts, dependencies, triggers and programs keep a reserve for other users (`flurm.core.pools`).
+- `scontrol top` moves priority only within one user, partition list, account and QOS (`flurm.core.jobs.top`).
+- MCS labels are checked and keep jobs on separate nodes. `Settings.mcs` is None in earlier versions.
+- Some rejections have a clearer text (`flurm.core.rejection_texts`).
 """
 
 

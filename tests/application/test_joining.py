@@ -81,7 +81,7 @@ def test_a_node_with_a_token_joins_and_needs_it_only_once(controller, tmp_path):
     assert (row["uses_left"], row["joined"]) == (0, "guest1")
     with flurmd(tmp_path / "b", token, "guest2") as second:
         assert second.wait(30) == 1
-    assert "this token has been used as often as it may be, by guest1" in (tmp_path / "b" / "out").read_text()
+    assert "this join token has no uses left; it was used by guest1" in (tmp_path / "b" / "out").read_text()
     made.revoke(read(token).id)
     with flurmd(tmp_path / "a", token, "guest1") as again:
         until(lambda: "registered" in (tmp_path / "a" / "out").read_text(), 30)
@@ -227,7 +227,7 @@ def test_any_of_three_controllers_makes_a_token_good_and_the_leader_gives_the_ke
         Members(cluster.controllers["c3"].system).take_over()
         until(lambda: {cluster.leader(name) for name in NAMES} == {"c3"})
         assert fetch_key(claims, token, "n2") == SHARED_KEY, "c1 and c2 send it on"
-        with pytest.raises(JoinFailed, match="as often as it may be, by n1, n2"):
+        with pytest.raises(JoinFailed, match="no uses left; it was used by n1, n2"):
             fetch_key(claims, token, "n3")
 
 

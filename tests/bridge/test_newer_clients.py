@@ -117,7 +117,7 @@ def test_who_leaves_a_choice_of_qos_is_told_to_make_it():
     site = Site("AccountingStorageEnforce=qos")
     site.qos("high")
     reply = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(qos="normal,high"))
-    assert reply.code is Refusal.INVALID_QOS and "name one" in reply.text
+    assert reply.code is Refusal.INVALID_QOS and "specify a single QOS" in reply.text
 
 
 @pytest.mark.parametrize("empty", ["", ","])

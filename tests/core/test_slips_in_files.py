@@ -30,6 +30,6 @@ def test_a_file_without_partitions_is_taken_where_no_job_is_lost():
 
 def test_a_cluster_gets_another_name_by_a_restart_alone():
     site = Site()
-    assert "takes a restart" in reconfigure(site, cluster_name="hree").text
+    assert "requires a restart" in reconfigure(site, cluster_name="hree").text
     assert site.cluster.settings.cluster_name == "here"
     assert reconfigure(site, at_start=True, cluster_name="there") == Done()

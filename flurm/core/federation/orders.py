@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from flurm.core import commands as c
+from flurm.core import rejection_texts
 from flurm.core.effects import Effect, Rejected, Result, Results, Submitted
 from flurm.core.federation import copies, origin, post
 from flurm.core.federation.post import federation_of, tie_of
@@ -36,7 +37,6 @@ _WHILE_AWAY = frozenset(
     {"time_limit_min", "name", "comment", "admin_comment", "extra", "mail_type", "mail_user", "requeue", "wckey"}
 )
 """What may change of a job that runs on a sibling."""
-_UNHEARD = Rejected(Refusal.MAX_JOBS, "the cluster that has the job has been away for long")
 
 
 def submit(rule: Rule, cluster: Cluster, command: c.SubmitJob) -> Outcome:
@@ -110,7 +110,7 @@ def _kill_elsewhere(cluster: Cluster, job: Job, word: Signal, now_s: int) -> Out
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     if not is_kill or (tie.phase is Phase.AWAY and (word.batch_only or word.steps_only)):
         is_full = post.is_full(cluster, tie.holder)
-        return Outcome(cluster, _UNHEARD) if is_full else Outcome(post.send(cluster, tie.holder, word))
+        return Outcome(cluster, _queue_full(cluster)) if is_full else Outcome(post.send(cluster, tie.holder, word))
     if not job.kill_requested_s:
         cluster = post.send(cluster, tie.holder, Signal(job.id, word.user_id))
     return Outcome(put(cluster, job.with_(kill_requested_s=now_s, tie=tie.with_(requeue=None))))
@@ -194,7 +194,7 @@ def _refusal_elsewhere(cluster: Cluster, job: Job, command: c.UpdateJob) -> Reje
     is_longer = isinstance(limit, int) and (partition is None or limit > time_limit_of(job, partition))
     if is_longer and tie.phase is Phase.AWAY and not is_operator(cluster, command.user_id):
         return Rejected(Refusal.ACCESS_DENIED)
-    return _UNHEARD if post.is_full(cluster, tie.holder) else None
+    return _queue_full(cluster) if post.is_full(cluster, tie.holder) else None
 
 
 def _viable_after(cluster: Cluster, job: Job, command: c.UpdateJob) -> int | Rejected:
@@ -237,9 +237,13 @@ def _shared(cluster: Cluster, command: c.KillJob | c.RequeueJob | c.UpdateJob) -
     return job if is_plain and job is not None and job.tie is not None and job.array is None else None
 
 
+def _queue_full(cluster: Cluster) -> Rejected:
+    return Rejected(Refusal.MAX_JOBS, rejection_texts.SIBLING_QUEUE_FULL.render(cluster))
+
+
 def _not_here(cluster: Cluster, job: Job) -> Outcome:
     name = federation_of(cluster).names_in(bit(origin_of(job.id)))
-    return rejected(cluster, Refusal.NOT_SUPPORTED, f"ask {name}, which is the job's origin: -M {name}")
+    return rejected(cluster, Refusal.NOT_SUPPORTED, rejection_texts.NOT_THE_ORIGIN.render(cluster, name=name))
 
 
 AROUND: dict[type[msgspec.Struct], Callable[[Rule, Cluster, Any], Outcome]] = {

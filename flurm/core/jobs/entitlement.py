@@ -3,6 +3,7 @@ is submitted, and again when it is changed: then of what is new in it, for the r
 
 from collections.abc import Container, Iterable
 
+from flurm.core import rejection_texts
 from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, open_times
 from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
@@ -45,7 +46,7 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     before = was.spec if was and _keeps_its_terms(was, spec) else None
     if code := _of_changes(cluster, before, spec) if before else _of_terms(cluster, spec):
         is_list = code is Refusal.INVALID_QOS and "," in (spec.qos or "")
-        return Rejected(code, "FLURM does not choose between QOS: name one" if is_list else None)
+        return Rejected(code, rejection_texts.SEVERAL_QOS.render(cluster) if is_list else None)
     if was is None and not mcs.has_valid_label(cluster.settings.mcs, spec):
         return Rejected(Refusal.INVALID_MCS_LABEL)
     counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
@@ -68,7 +69,7 @@ def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, spared: Contai
 def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
     """Why the parts of a heterogeneous job are kept out, each of which would be taken alone."""
     if not any(licenses.may_be_asked(cluster, licenses.of_all(way)) for way in licenses.ways(specs)):
-        return Rejected(Refusal.INVALID_LICENSES, "the parts together ask for more licenses than there are")
+        return Rejected(Refusal.INVALID_LICENSES, rejection_texts.TOO_MANY_LICENSES.render(cluster))
     ways = licenses.ways(completed(cluster, each) for each in specs)
     bound = _bars_all(tally.beyond_reach_together(cluster, [_timed(cluster, part) for part in way]) for way in ways)
     return None if bound is None else Rejected(Refusal.ACCOUNTING_POLICY, bound.reason)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from flurm.core import rejection_texts
 from flurm.core.commands import CreateJoinToken, RevokeJoinToken, UseJoinToken
 from flurm.core.outcome import Outcome, is_super_user, rejected
 from flurm.core.records.cluster import Cluster, JoinToken
@@ -22,14 +23,15 @@ def create(cluster: Cluster, command: CreateJoinToken) -> Outcome:
     if not is_super_user(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.expires_s <= command.now_s or command.uses < 1:
-        return rejected(cluster, Refusal.UNSPECIFIED, "a token must count for some time and for some node")
+        return rejected(cluster, Refusal.UNSPECIFIED, rejection_texts.EMPTY_JOIN_TOKEN.render(cluster))
     tokens = cluster.join_tokens
     for known in cluster.join_tokens.values():
         if known.expires_s <= command.now_s:
             tokens = tokens.delete(known.id)
-    if command.id in tokens or len(tokens) >= MOST:
-        text = f"there are {MOST} tokens already; revoke one"
-        return rejected(cluster, Refusal.UNSPECIFIED, text if command.id not in tokens else "the id is taken")
+    if command.id in tokens:
+        return rejected(cluster, Refusal.UNSPECIFIED, rejection_texts.DUPLICATE_JOIN_TOKEN.render(cluster))
+    if len(tokens) >= MOST:
+        return rejected(cluster, Refusal.UNSPECIFIED, f"there are {MOST} tokens already; revoke one")
     token = JoinToken(command.id, command.now_s, command.expires_s, command.uses)
     return Outcome(cluster.with_(join_tokens=tokens.set(token.id, token)))
 
@@ -43,7 +45,7 @@ def use(cluster: Cluster, command: UseJoinToken) -> Outcome:
         return rejected(cluster, Refusal.ACCESS_DENIED, "this token has expired")
     if token.uses < 1:
         by = ", ".join(token.joined)
-        return rejected(cluster, Refusal.ACCESS_DENIED, f"this token has been used as often as it may be, by {by}")
+        return rejected(cluster, Refusal.ACCESS_DENIED, rejection_texts.EXHAUSTED_JOIN_TOKEN.render(cluster, nodes=by))
     used = msgspec.structs.replace(token, uses=token.uses - 1, joined=(*token.joined, command.node))
     return Outcome(cluster.with_(join_tokens=cluster.join_tokens.set(used.id, used)))
 

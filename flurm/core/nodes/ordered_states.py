@@ -1,5 +1,6 @@
 """`scontrol update NodeName= State=`: what each state that an administrator orders makes of one node."""
 
+from flurm.core import rejection_texts
 from flurm.core.commands import UpdateNode
 from flurm.core.effects import Effect, PingNodes
 from flurm.core.nodes import future, reboots
@@ -46,10 +47,10 @@ def set_state(cluster: Cluster, node: Node, command: UpdateNode) -> _Verdict:
     return Refusal.INVALID_NODE_STATE
 
 
-def why_not(node: Node, state: str) -> str | None:
+def why_not(cluster: Cluster, node: Node, state: str) -> str | None:
     """What a refusal of this state leaves unsaid."""
     if node.flags & NodeFlag.INVALID_REG and state in _BACK_IN_SERVICE:
-        return f"{node.name} has to register with all that is configured"
+        return rejection_texts.INVALID_REGISTRATION.render(cluster, name=node.name)
     return f"{node.name} runs jobs: use State=RESUME" if state == "idle" else None
 
 

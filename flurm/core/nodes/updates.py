@@ -52,7 +52,7 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
         elif cluster.machine_version < 2:
             return rejected(cluster, verdict)
         else:
-            reply = Rejected(verdict, why_not(node, command.state))
+            reply = Rejected(verdict, why_not(cluster, node, command.state))
     return Outcome(_concluded(cluster, names, command), reply, (*effects, ScheduleSoon()))
 
 

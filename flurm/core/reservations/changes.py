@@ -1,5 +1,6 @@
 """scontrol create, update and delete of reservations. A new one is an empty one that is changed."""
 
+from flurm.core import rejection_texts
 from flurm.core.commands import Reserve, Unreserve
 from flurm.core.effects import Done, Reserved
 from flurm.core.jobs.accounts import are_demanded
@@ -190,7 +191,7 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     if new.features != was.features:
         _check_features(cluster, new)
     if was.nodes and wish.nodes is None:
-        _check_choice(new, was, wish)
+        _check_choice(cluster, new, was, wish)
     if not choosing.has_its_licenses(cluster, new, was, now_s):
         raise _Refused(Refusal.INVALID_LICENSES)
     new = new if wish.nodes is None else _with_named_nodes(cluster, new, wish.nodes)
@@ -232,12 +233,12 @@ def _check_features(cluster: Cluster, new: Reservation) -> None:
         raise _Refused(Refusal.INVALID_FEATURE)
 
 
-def _check_choice(new: Reservation, was: Reservation, wish: Wish) -> None:
+def _check_choice(cluster: Cluster, new: Reservation, was: Reservation, wish: Wish) -> None:
     """Refuse what seems to give a reservation other nodes, and would leave it those that it has."""
     if wish.node_count == 0:
         raise _Refused(Refusal.INVALID_NODE_COUNT)
     if new.has("SPEC_NODES") and new.features not in (None, was.features) and not wish.node_count:
-        raise _Refused(Refusal.NOT_SUPPORTED, "its nodes are named: give Nodes= too, to have them chosen by features")
+        raise _Refused(Refusal.NOT_SUPPORTED, rejection_texts.EXPLICIT_RESERVATION_NODES.render(cluster))
 
 
 def _with_named_nodes(cluster: Cluster, new: Reservation, text: str) -> Reservation:
