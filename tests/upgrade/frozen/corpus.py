@@ -19,6 +19,7 @@ from flurm.core import commands, machine, snapshot
 from flurm.core.apply import apply
 from flurm.core.digest import Digester
 from flurm.core.effects import Reply
+from tests.upgrade.frozen import frozen_versions
 
 FILE = "logs.msgpack.xz"
 STRANGER_UID = 4242
@@ -80,9 +81,13 @@ def first_difference(log: Log, version: int) -> str | None:
 def record(captured: Path, directory: Path) -> None:
     """Write the corpus for the commands in the output file of `capture`."""
     logs, probed = [], Counter()
+    oldest_unfrozen, newest = max(frozen_versions(), default=0) + 1, machine.supported()[1]
     for source, first_snapshot, inputs in _selected(captured):
         try:
-            logs.append(replay(source, first_snapshot, _with_probes(inputs, probed), machine.supported()[1]))
+            first, steps = snapshot.load(first_snapshot), _with_probes(inputs, probed)
+            # Many tests start from an older version. Their commands must pin the newest one too.
+            for version in sorted({newest, max(first.machine_version, oldest_unfrozen)}):
+                logs.append(replay(source, snapshot.dump(machine.switch(first, version)), steps, newest))
         except (msgspec.DecodeError, OverflowError) as error:
             print(f"left out, because its values cannot be stored: {source}: {error}")
     (directory / FILE).write_bytes(lzma.compress(msgspec.msgpack.encode(logs), preset=9))
