@@ -33,7 +33,9 @@ def age(value: object) -> int:
 def ages(value: object) -> dict[str, int]:
     """A table of them. Raises ValueError."""
     if not isinstance(value, dict) or value.keys() - KINDS.keys():
-        raise ValueError(f'expected a table such as {{ job = "12 months, archive" }}, of {", ".join(KINDS)}')
+        raise ValueError(
+            f'expected a table such as {{ job = "12 months, archive" }} with any of the keys {", ".join(KINDS)}'
+        )
     return {kind: age(each) for kind, each in value.items()}
 
 

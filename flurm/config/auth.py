@@ -117,8 +117,9 @@ def _check_that_root_may_believe_everybody(config: Config) -> None:
     if beyond is None:
         return
     why = (
-        "expected munge, which needs no munged, or slurm: this daemon is root, and with none anybody could be; "
-        f"that is allowed on the loopback alone, and {beyond or 'every address'} is beyond it"
+        "authentication is disabled, so anyone who can connect could run jobs as root. A daemon that runs as root "
+        f"allows this only on loopback addresses, but the configuration uses {beyond or 'every address'}; set "
+        "auth_type to munge (which needs no munged) or slurm"
     )
     raise ConfigError(why, file=config.source or "defaults", key="auth_type", value=config.auth_type)
 
@@ -126,7 +127,7 @@ def _check_that_root_may_believe_everybody(config: Config) -> None:
 def _launch_signer(config: Config, signer: Signer | TokenSigner | NoneSigner) -> LaunchSigner | None:
     """What launches are signed with: tokens need auth/slurm, all else MUNGE's key. None where that cannot be had."""
     if config.has_launch_tokens and not isinstance(signer, TokenSigner):
-        expected = "expected munge or none, for tokens need auth_type = slurm"
+        expected = "expected munge or none, because cred_type = slurm requires auth_type = slurm"
         raise ConfigError(expected, file=config.source or "defaults", key="cred_type", value=config.cred_type)
     if config.has_launch_tokens or config.has_unsigned_launches or isinstance(signer, Signer):
         return signer

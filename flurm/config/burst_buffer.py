@@ -44,7 +44,7 @@ def terms_of(config: Config) -> BufferTerms | None:
 def with_terms(config: Config, warnings: list[str]) -> Config:
     """The configuration with what its burst_buffer.conf says. Raises ConfigError."""
     others = [name for name in _words(config.burst_buffer_type or "") if name not in (PLUGIN, "burst_buffer/none")]
-    warnings += [f"BurstBufferType: only {PLUGIN} is acted on, {name} is not" for name in others]
+    warnings += [f"BurstBufferType: {name} is ignored because FLURM supports only {PLUGIN}" for name in others]
     if terms_of(config) is None or not terms_file(config).exists():
         return config
     parsed = read(str(terms_file(config)), BURST_BUFFER_CONF).checked()
@@ -72,13 +72,13 @@ def _terms_in(setting: Setting) -> dict[str, object]:
             return {"allowed_users" if key.name == "AllowUsers" else "denied_users": _words(text.replace(":", ","))}
         case "Directive":
             if len(text.split()) != 1:
-                raise ValueError("expected one word, without its #")
+                raise ValueError("expected a single word without the leading #")
             return {"directive": text}
         case "PrivateData":
             return {"is_private": True} if key.kind.parse(text) else {}
         case "Flags":
             if not {*_words(text.lower())} <= {*_FLAGS, *_IDLE_FLAGS}:
-                raise ValueError("expected PrivateData or TeardownFailure, with commas between")
+                raise ValueError("expected a comma-separated list of the flags PrivateData and TeardownFailure")
             return {_FLAGS[word]: True for word in _words(text.lower()) if word in _FLAGS}
     return {}
 

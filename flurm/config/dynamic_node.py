@@ -22,10 +22,10 @@ __all__ = ["DynamicNode", "dynamic_node", "joining_defaults"]
 _PROCESSORS = frozenset({"CPUs", "Procs", "Boards", "Sockets", "SocketsPerBoard", "CoresPerSocket", "ThreadsPerCore"})
 _NAME = re.compile(r"(?i)(?:^|\s)nodename\s*=")
 _SAID_ELSEWHERE = {
-    "Port": "not allowed here: the node has the port that its daemon listens on",
-    "NodeHostname": "not allowed here: it is the name of this host",
-    "NodeAddr": "not allowed here: controllers reach the node at the address that it comes from",
-    "BcastAddr": "not allowed here: controllers reach the node at the address that it comes from",
+    "Port": "not allowed here: a dynamic node uses the port that its daemon listens on",
+    "NodeHostname": "not allowed here: a dynamic node uses the host name of its machine",
+    "NodeAddr": "not allowed here: controllers contact a dynamic node at the address from which it registers",
+    "BcastAddr": "not allowed here: controllers contact a dynamic node at the address from which it registers",
 }
 
 
@@ -55,13 +55,13 @@ def joining_defaults(site: Mapping[str, str]) -> dict[str, str]:
 def dynamic_node(line: str) -> DynamicNode:
     """The node that a line describes, e.g. "CPUs=8 Feature=x". Raises ConfigError for what cannot be honoured."""
     if "\n" in line:
-        raise ConfigError("expected one line", file="--conf", value=line)
+        raise ConfigError("expected a node definition on a single line", file="--conf", value=line)
     if _NAME.search(line):
-        raise ConfigError("not allowed here: -N gives the node its name", file="--conf", key="NodeName")
+        raise ConfigError("not allowed here: use -N to set the node name", file="--conf", key="NodeName")
     parsed = parse_slurm_conf(f"NodeName=unnamed {line}", "--conf").checked()
     records = parsed.records["NodeName"]
     if len(records) != 1 or parsed.settings:
-        raise ConfigError("expected what a node is, e.g. CPUs=8 Feature=x", file="--conf", value=line)
+        raise ConfigError("expected a node definition, e.g. CPUs=8 Feature=x", file="--conf", value=line)
     for key, why in _SAID_ELSEWHERE.items():
         if key in records[0].settings:
             raise ConfigError(why, file="--conf", key=key)

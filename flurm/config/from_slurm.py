@@ -59,7 +59,10 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str], role: Role = 
         _check_ids(found, last)
     controllers = _controllers(conf, found.get("slurmctld_port", 6817))
     unseen = [each.host for each in controllers if ":" in each.host and not found.get("enable_ipv6")]
-    warnings += [f"{each}: Slurm's programs go there with CommunicationParameters=EnableIPv6 alone" for each in unseen]
+    warnings += [
+        (f"Slurm's programs need CommunicationParameters=EnableIPv6 to reach the controller address {each}")
+        for each in unseen
+    ]
     here = (each for name in (machine.hostname, "localhost") for each in controllers if each.name.split(".")[0] == name)
     own = next(here, None)
     if own is not None:
@@ -104,7 +107,10 @@ def _of_no_memory(conf: Parsed) -> list[str]:
     zeros = (
         each.settings["DefMemPerCPU"] for each in conf.records["PartitionName"] if _is_without_memory(each.settings)
     )
-    said = "a partition's DefMemPerCPU=0 is as if unset, as in Slurm 26.05: only the cluster's has jobs count for none"
+    said = (
+        "DefMemPerCPU=0 is ignored on a partition, as in Slurm 26.05; to allocate no memory to jobs that request "
+        "none, set DefMemPerCPU=0 for the whole cluster"
+    )
     return [*dict.fromkeys(f"{each.file}:{each.line}: {said}" for each in zeros)]
 
 
@@ -144,7 +150,7 @@ def node_line(
     conf = parse_slurm_conf(text, "node line").checked()
     records = conf.records["NodeName"]
     if conf.settings or len(records) != 1:
-        raise ConfigError("expected the names of nodes", value=text[:80])
+        raise ConfigError("expected one or more node names after NodeName=", value=text[:80])
     (own,) = records
     inherited = {key: Setting(key, value, "NodeName=DEFAULT", 0) for key, value in (site or {}).items()}
     return tuple(_nodes_of(Record(own.name, inherited | own.settings), default_port, [], usual))
@@ -160,7 +166,7 @@ def one_by_one(given: Mapping[str, object], count: int) -> list[dict[str, object
         if isinstance(value := given.get(key), str):
             each = expand(_bracketed_ports(value) if key == "port" else value)
             if len(each) not in (1, count):
-                raise ValueError(f"expected 1 or {count} in {key} {value!r}, found {len(each)}")
+                raise ValueError(f"expected 1 or {count} values (one per node) in {key} {value!r}, found {len(each)}")
             lists[key] = each if len(each) == count else each * count
     return [{**given, **{key: each[number] for key, each in lists.items()}} for number in range(count)]
 
@@ -203,7 +209,7 @@ def _check_ids(found: Mapping[str, Any], last: Mapping[str, Setting]) -> None:
     lowest, highest = (found.get(name, getattr(Config(), name)) for name in ("first_job_id", "max_job_id"))
     if highest < lowest:
         key = last.get("MaxJobId") or last["FirstJobId"]
-        raise key.wrong(f"job ids go from FirstJobId ({lowest}) to MaxJobId ({highest})")
+        raise key.wrong(f"MaxJobId ({highest}) must not be less than FirstJobId ({lowest})")
 
 
 def _controllers(conf: Parsed, default_port: int) -> tuple[ControllerAddress, ...]:
@@ -250,7 +256,7 @@ def _nodes(conf: Parsed, default_port: int, warnings: list[str], faults: Faults)
         with faults:
             for each in _nodes_of(record, default_port, warnings):
                 if each.name in found:
-                    raise record.name.wrong(f"{each.name} is there twice")
+                    raise record.name.wrong(f"node {each.name} is defined more than once")
                 found[each.name] = each
     for record in conf.records["DownNodes"]:
         with faults:
@@ -279,11 +285,13 @@ def _take_down(record: Record, found: dict[str, NodeConfig], warnings: list[str]
     state = (record.text("State") or "DOWN").upper()
     where = f"{record.name.file}:{record.name.line}"
     if state not in ("DOWN", "DRAIN", "FAIL", "FAILING"):
-        warnings.append(f"{where}: State = {state!r}: expected DOWN, DRAIN, FAIL or FAILING; ignored")
+        warnings.append(
+            f"{where}: State = {state!r}: expected DOWN, DRAIN, FAIL or FAILING; this DownNodes line is ignored"
+        )
         return
     for name in _expanded(record.name):
         if name not in found:
-            warnings.append(f"{where}: no node {name}; ignored")
+            warnings.append(f"{where}: DownNodes lists the unknown node {name}, which is ignored")
             continue
         reason = record.text("Reason") or "Set in slurm.conf"
         found[name] = msgspec.structs.replace(found[name], state=state, reason=reason)
@@ -306,7 +314,7 @@ def _partitions(
             members, everyone = _members(record, known, sets)
             name = record.name.value
             if name in found:
-                raise record.name.wrong(f"{name} is there twice")
+                raise record.name.wrong(f"partition {name} is defined more than once")
             found[name] = PartitionConfig(name=name, nodes=members, all_nodes=everyone, **{**usual, **given})
     default = next((each.name for each in reversed(found.values()) if each.default), None)
     return tuple(msgspec.structs.replace(each, default=each.name == default) for each in found.values())
@@ -351,7 +359,9 @@ def _without_sets(setting: Setting, sets: Mapping[str, list[str]]) -> str:
         name, colon, count = word.partition(":")
         lists = strings(fold(sets[name])) if name in sets else (name,)
         if colon and len(lists) > 1:
-            raise setting.wrong(f"expected a count behind nodes that one list with brackets names, {name} has several")
+            raise setting.wrong(
+                f"cannot apply a count to node set {name}: its nodes must form a single host range, such as n[1-8]"
+            )
         words += [each + colon + count for each in lists]
     return ",".join(words)
 

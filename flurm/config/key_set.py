@@ -45,7 +45,7 @@ class KeySet(TokenKey):
         try:
             self._keys = _keys_in(text)
         except (msgspec.DecodeError, ValueError) as error:
-            raise ConfigError(f"expected a set of keys: {error}", key="slurm_key", value=self._path) from error
+            raise ConfigError(f"invalid JWKS key file: {error}", key="slurm_key", value=self._path) from error
 
     def signing(self) -> TokenKey:
         """The default."""
@@ -54,10 +54,10 @@ class KeySet(TokenKey):
     def that_signed(self, token: str, now_s: float) -> TokenKey:
         """The one that a token names, or the default. Raises CredentialError."""
         if (found := self._keys.get(header_of(token, len(token)).get("kid"))) is None:
-            raise ForgedCredential(f"token names a key that is not in {self._path}")
+            raise ForgedCredential(f"the token was signed with a key that is not in {self._path}")
         key, ends_s = found
         if ends_s and now_s > ends_s:
-            raise ExpiredCredential(f"token was made with the key {key.name}, which has expired")
+            raise ExpiredCredential(f"the token was signed with the key {key.name}, which has expired")
         return key
 
 
@@ -74,10 +74,13 @@ class ProviderFile(ProviderKeys):
         try:
             with Path(self._path).open("rb") as file:
                 if os.fstat(file.fileno()).st_mode & stat.S_IWOTH:
-                    raise ValueError(f"anybody may write it, and so be any user; run `chmod o-w {self._path}`")
+                    raise ValueError(
+                        "the file is world-writable, so anyone could add a key and impersonate any user; run "
+                        f"`chmod o-w {self._path}`"
+                    )
                 self.take(file.read())
         except (OSError, ValueError) as error:
-            why = f"expected a provider's set of keys: {getattr(error, 'strerror', error)}"
+            why = f"cannot load the identity provider's public keys: {getattr(error, 'strerror', error)}"
             raise ConfigError(why, key="jwks", value=self._path) from error
 
 
@@ -100,11 +103,11 @@ def _keys_in(text: bytes) -> dict[str | None, tuple[TokenKey, int]]:
     found: dict[str | None, tuple[TokenKey, int]] = {e.kid: (TokenKey(_secret_of(e), e.kid), e.exp) for e in entries}
     defaults = [each for each in entries if each.use.lower() == "default"]
     if not entries:
-        raise ValueError("it has none")
+        raise ValueError("the file contains no keys")
     if len(found) < len(entries):
-        raise ValueError("two have the same `kid`")
+        raise ValueError("two keys have the same key ID (`kid`)")
     if len(defaults) > 1:
-        raise ValueError('more than one has `"use": "default"`')
+        raise ValueError('more than one key has `"use": "default"`')
     return found | {None: found[(defaults or entries)[0].kid]}
 
 
@@ -114,7 +117,7 @@ def _secret_of(entry: _Entry) -> bytes:
     try:
         secret = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
     except ValueError:
-        raise ValueError(f"`k` of {entry.kid} is not base64") from None
+        raise ValueError(f"the secret (`k`) of key {entry.kid} is not base64") from None
     if len(secret) < _LOWEST_BYTES:
-        raise ValueError(f"`k` of {entry.kid} has fewer than {_LOWEST_BYTES} bytes")
+        raise ValueError(f"the secret (`k`) of key {entry.kid} has fewer than {_LOWEST_BYTES} bytes")
     return secret

@@ -122,10 +122,13 @@ class _Loader:
             raise self.file.error("expected a path", ("slurm_conf",), named)
         for other in ("nodes", "partitions"):
             if other in self.file.table:
-                raise self.file.error("cannot be given beside slurm_conf, which has its own", (other,))
+                raise self.file.error(
+                    "cannot be combined with slurm_conf; define nodes and partitions in the slurm.conf instead",
+                    (other,),
+                )
         path = self._path(named)
         if not Path(path).is_file():
-            raise self.file.error("expected the path of a slurm.conf that exists", ("slurm_conf",), named)
+            raise self.file.error("file not found; expected the path of a slurm.conf", ("slurm_conf",), named)
         return from_slurm.read(path, self.machine, self.warnings, self.role)
 
     def _patience(self, base: Mapping[str, Any], given: Mapping[str, object]) -> dict[str, int]:
@@ -214,7 +217,10 @@ class _Loader:
                 own = next(iter(nodes_here(declared, self.machine.hostname)), None)
                 if own is None:
                     raise self.file.error(
-                        f"expected a NodeName for {config.slurmd.node_name} in slurm.conf", ("embedded_node",), True
+                        "to run jobs on the controller's host, slurm.conf needs a NodeName line for "
+                        f"{config.slurmd.node_name}",
+                        ("embedded_node",),
+                        True,
                     )
                 config = msgspec.structs.replace(config, slurmd=msgspec.structs.replace(config.slurmd, node_name=own))
             else:
@@ -263,7 +269,7 @@ class _Loader:
             try:
                 for name, own in zip(names, from_slurm.one_by_one(given, len(names)), strict=True):
                     if name in found:
-                        raise self.file.error("is there twice", (*at, "name"), name)
+                        raise self.file.error("this name is defined more than once", (*at, "name"), name)
                     found[name] = nodes.node(name, own, config.slurmd_port, self.warnings)
             except ValueError as wrong:
                 raise self.file.error(str(wrong), at) from None
@@ -284,10 +290,12 @@ class _Loader:
             at: KeyPath = ("partitions", index)
             each = self._partition(config, table, at, only=len(tables) == 1)
             if each.name in found:
-                raise self.file.error("is there twice", (*at, "name"), each.name)
+                raise self.file.error("this name is defined more than once", (*at, "name"), each.name)
             if each.default and (other := next((p for p in found.values() if p.default), None)):
                 raise self.file.error(
-                    f"expected one default partition, {other.name} is one already", (*at, "default"), True
+                    f"only one partition can be the default, and {other.name} is already the default",
+                    (*at, "default"),
+                    True,
                 )
             found[each.name] = nodes.settled(each, self.warnings)
         return tuple(found.values())
@@ -336,7 +344,8 @@ class _Loader:
             )
         if config.max_request_memory < config.max_message_size:
             raise self.file.error(
-                f"expected at least max_message_size ({config.max_message_size} bytes); lower that one as well",
+                f"expected at least max_message_size ({config.max_message_size} bytes); raise this value or lower "
+                "max_message_size",
                 ("max_request_memory",),
                 config.max_request_memory,
             )
@@ -347,7 +356,10 @@ class _Loader:
         """Refuse a port that two things listen on."""
         end = config.slurmctld_port + config.slurmctld_port_count
         if end > 65536:
-            expected = f"expected at most {65536 - config.slurmctld_port} ports from slurmctld_port on"
+            expected = (
+                f"expected at most {65536 - config.slurmctld_port} ports, because the range that starts at "
+                "slurmctld_port cannot go past 65535"
+            )
             raise self.file.error(expected, ("slurmctld_port_count",), config.slurmctld_port_count)
         ports = {"slurmctld_port": range(config.slurmctld_port, end)}
         single = {"http_port": config.http_port, "join_port": config.join_port}
@@ -359,10 +371,15 @@ class _Loader:
         for key in sorted(ports, key=lambda each: each not in self.file.table):
             same = next((other for other in ports if other != key and set(ports[other]) & set(ports[key])), None)
             if same is not None and len(own := ports[key]) > 1:
-                expected = f"its ports {own[0]}-{own[-1]} include {same} ({ports[same][0]}); name another in flurm.toml"
+                expected = (
+                    f"the port range {own[0]}-{own[-1]} includes {same} ({ports[same][0]}); set a different {same} "
+                    "in flurm.toml"
+                )
                 raise self.file.error(expected, (key,), own.start)
             if same is not None:
-                raise self.file.error(f"expected another port than {same}", (key,), ports[key].start)
+                raise self.file.error(
+                    f"this port is also used for {same}; choose a different port", (key,), ports[key].start
+                )
 
     def _check_names(self, config: Config) -> None:
         """Refuse partitions of this host's node that there are not; tell of those that do not have it."""
@@ -372,7 +389,10 @@ class _Loader:
             if partition is None and config.embedded_node:
                 raise self.file.error("unknown partition", at, name, nearest(name, known))
             if partition is not None and config.node(own) is not None and own not in partition.nodes:
-                told = f"{own} is configured as a node, so this counts for nothing: name it in nodes of the partition"
+                told = (
+                    f"ignored because node {own} is defined in the configuration; add it to the partition's node "
+                    "list instead"
+                )
                 self.warnings.append(str(self.file.error(told, at, name)))
 
 

@@ -30,7 +30,13 @@ def tls_files(config: Config) -> TlsFiles | None:
     """
     if len(config.controllers) < 2:
         if not config.raft_bootstrap:
-            raise _wrong(config, "expected the others in controllers: they take this one in", "raft_bootstrap", False)
+            raise _wrong(
+                config,
+                "this controller is set to join an existing cluster, so `controllers` must also list that "
+                "cluster's controllers",
+                "raft_bootstrap",
+                False,
+            )
         return None
     _check_place(config)
     for key in ("raft_ca", "raft_certificate", "raft_key"):
@@ -45,16 +51,16 @@ def _check_place(config: Config) -> None:
     if own is None:
         here = f"{config.slurmctld_host}:{config.slurmctld_port}"
         expected = (
-            f"expected this controller among them: an entry with its slurmctld_host and slurmctld_port ({here}) "
-            f"or its controller_name ({config.controller_name})"
+            "this controller is missing from the list; add an entry that matches its slurmctld_host and "
+            f"slurmctld_port ({here}) or its controller_name ({config.controller_name})"
         )
         raise _wrong(config, expected, "controllers", _shown(config.controllers))
     if own.raft_port not in (0, config.raft_port):
-        expected = f"expected the raft_port that stands for this controller in controllers ({own.raft_port})"
+        expected = f"does not match the raft_port of this controller's entry in `controllers` ({own.raft_port})"
         raise _wrong(config, expected, "raft_port", config.raft_port)
     members = config.members()
     if len(members) < len(config.controllers) or len(set(members.values())) < len(members):
-        expected = "expected another name and another address for each"
+        expected = "each controller needs a unique name and a unique address"
         raise _wrong(config, expected, "controllers", _shown(config.controllers))
 
 
@@ -63,7 +69,7 @@ def _shown(controllers: tuple[ControllerAddress, ...]) -> str:
 
 
 def _why(path: str) -> str:
-    return "this user may not read it" if Path(path).exists() else "there is no such file"
+    return "the current user cannot read this file" if Path(path).exists() else "the file does not exist"
 
 
 def _remedy(config: Config) -> str:
@@ -71,7 +77,7 @@ def _remedy(config: Config) -> str:
     names = " ".join(config.members())
     cluster = f"--cluster {config.cluster_name} " if config.cluster_name != Config().cluster_name else ""
     return (
-        f"make certificates for all controllers with `flurm cert bootstrap {cluster}DIR {names}` and copy "
+        f"create TLS certificates for all controllers with `flurm cert bootstrap {cluster}DIR {names}` and copy "
         f"DIR/{config.member_name}/*.pem to {Path(config.raft_certificate).parent}"
     )
 

@@ -81,17 +81,17 @@ def read_key(path: str, name: str, *, lowest_bytes: int = LOWEST_BYTES, forbidde
             key = file.read(HIGHEST_BYTES + 1)
     except OSError as error:
         hint = (
-            "copy it from another host of the cluster; for a new cluster create it (32 random bytes or more), "
-            f"or leave {name} out and FLURM makes its own"
+            "copy the key from another host of the cluster; for a new cluster, create a file of at least 32 random "
+            f"bytes, or remove the {name} setting so that FLURM generates a key"
         )
         if isinstance(error, PermissionError):
-            hint = "run as its owner, or name a key that this user may read"
+            hint = "run as the owner of the key file, or configure a key that the current user can read"
         raise ConfigError(f"cannot read the key: {error.strerror}; {hint}", key=name, value=path) from error
     if mode & forbidden:
         whom = "its owner" if forbidden == OWNERS_ALONE else "its owner and group"
         expected = (
-            f"expected a key that only {whom} may read or write, found mode {mode:04o}: "
-            f"whoever has it can be any user; run `chmod {mode & ~forbidden:04o} {path}`"
+            f"the key file's permissions are too open (mode {mode:04o}): only {whom} may have access, because "
+            f"anyone with the key can impersonate any user; run `chmod {mode & ~forbidden:04o} {path}`"
         )
         raise ConfigError(expected, key=name, value=path)
     if len(key) < lowest_bytes:

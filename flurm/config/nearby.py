@@ -229,7 +229,7 @@ def _slurm_conf(state_dir: str) -> Path | None:
     elif named:
         if not os.access(named, os.R_OK):
             raise ConfigError(
-                "expected a slurm.conf that you may read", file="environment", key="SLURM_CONF", value=named
+                "the file does not exist or is not readable", file="environment", key="SLURM_CONF", value=named
             )
         found = [named]
     elif _machines_counts():
@@ -268,7 +268,7 @@ def _check_is_absent(path: str) -> None:
     try:
         Path(path).open("rb").close()
     except PermissionError as error:
-        raise ConfigError(f"cannot read it: {error.strerror}", file=path) from error
+        raise ConfigError(f"cannot read the file: {error.strerror}", file=path) from error
     except OSError:
         return
 
@@ -286,12 +286,16 @@ def _hangs(state_dir: str, others: list[str]) -> bool:
     """Whether to go on without the user's own state directory, to one of these files; he is told so."""
     if not any(os.access(each, os.R_OK) for each in others):
         return False
-    look = helper("looks into the home", lambda: is_started(state_dir))
+    look = helper("checks the home directory for a personal cluster", lambda: is_started(state_dir))
     look.start()
     look.join(HOME_PATIENCE_S)
     if not look.is_alive() or _is_bound(f"{state_dir}/{CONTROL_SOCKET}"):
         return False
-    print(f"flurm: {state_dir} does not answer: going on without a cluster of your own", file=sys.stderr)
+    print(
+        f"flurm: the file system of {state_dir} is not responding; skipping the check for a personal cluster there "
+        "and using the shared cluster",
+        file=sys.stderr,
+    )
     return True
 
 

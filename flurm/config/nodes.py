@@ -28,9 +28,11 @@ def node(name: str, given: Mapping[str, Any], port: int, warnings: list[str]) ->
         values["sockets"] = boards * per_board
     values |= _processors(name, values, warnings)
     if values["cpus"] > MOST_CPUS:
-        raise ValueError(f"expected at most {MOST_CPUS} cpus on a node, found {values['cpus']}")
+        raise ValueError(f"expected at most {MOST_CPUS} CPUs on a node, found {values['cpus']}")
     if values.get("real_memory_mib", 0) > MOST_MEMORY_MIB:
-        raise ValueError(f"expected at most {MOST_MEMORY_MIB} MiB on a node, found {values['real_memory_mib']}")
+        raise ValueError(
+            f"expected at most {MOST_MEMORY_MIB} MiB of memory on a node, found {values['real_memory_mib']}"
+        )
     values.setdefault("hostname", name)
     values.setdefault("address", values["hostname"])
     values.setdefault("port", port)
@@ -46,9 +48,12 @@ def _processors(name: str, given: Mapping[str, Any], warnings: list[str]) -> dic
     total = found_cores * threads
     if cpus not in (None, found_cores, total):
         if cpus == sockets:
-            raise ValueError(f"expected cpus to be {found_cores} (cores) or {total} (threads) of this node")
+            raise ValueError(
+                f"the CPU count must equal the node's number of cores ({found_cores}) or threads ({total})"
+            )
         warnings.append(
-            f"node {name}: {cpus} cpus match neither its {found_cores} cores nor {total} threads; using {total}"
+            f"node {name}: the CPU count {cpus} matches neither its {found_cores} cores nor its {total} threads; "
+            f"using {total}"
         )
         cpus = total
     return {
@@ -102,7 +107,7 @@ def settled(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:
     limit, default = partition.max_time, partition.default_time
     if limit is None or default is None or default <= limit:
         return partition
-    warnings.append(f"partition {partition.name}: DefaultTime is beyond MaxTime; ignored")
+    warnings.append(f"partition {partition.name}: DefaultTime is ignored because it exceeds MaxTime")
     return msgspec.structs.replace(partition, default_time=None)
 
 

@@ -21,9 +21,17 @@ def runtime_in(directory: str) -> dict[str, str]:
         for name, option in _USUAL.items():
             if program := shutil.which(name):
                 return {"RunTimeRun": f"{program} {option} --root=%b/state run -b %b %n.%j.%s.%t"}
-        return {"fault": f"this node has no {path}, and neither crun nor runc"}
+        return {
+            "fault": (
+                f"no container runtime on this node: {path} does not exist, and neither crun nor runc is installed"
+            )
+        }
     parsed = read(str(path), OCI_CONF)
     settings = {each.key: each.value for each in parsed.settings}
     if parsed.faults or "RunTimeRun" not in settings:
-        return {"fault": str(parsed.faults[0]) if parsed.faults else f"flurmd needs RunTimeRun in {path}"}
+        return {
+            "fault": str(parsed.faults[0])
+            if parsed.faults
+            else (f"flurmd needs RunTimeRun in {path} to run containers")
+        }
     return settings

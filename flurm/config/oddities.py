@@ -27,33 +27,35 @@ def oddities_of(config: Config) -> Iterator[str]:
             at[node.address, node.port].append(node.name)
     for (address, port), names in at.items():
         if len(names) > 1:
-            having[f"all at {address}, port {port}, where only one of them can have its daemon"] = names
+            having[
+                (f"these nodes share address {address} and port {port}, but only one node daemon can listen there")
+            ] = names
     for oddity, names in having.items():
         yield f"{'nodes' if names[1:] else 'node'} {fold(names)}: {oddity}"
     for partition in config.partitions:
         yield from (f"partition {partition.name}: {each}" for each in _of_partition(partition, config))
     if lower_words(config.preempt_mode) - {"off", "gang"} and (config.preempt_type or "none").lower().endswith("none"):
-        yield "no job is preempted: PreemptMode (preempt_mode) takes a PreemptType (preempt_type) beside it"
+        yield "preemption is disabled because PreemptMode (preempt_mode) is set without a PreemptType (preempt_type)"
 
 
 def _of_node(node: NodeConfig) -> Iterator[str]:
     if node.gres and not all(_GRES.fullmatch(each.strip()) for each in _BESIDE_GRES.sub("", node.gres).split(",")):
-        yield f"gres {node.gres!r} is not name[:type][:count], as in gpu:a100:4"
+        yield f"gres {node.gres!r} does not have the format name[:type][:count], as in gpu:a100:4"
     if node.address.count(":") == 1:  # IPv6 has more
-        yield f"the address {node.address} has a port in it, which takes a key of its own"
+        yield f"the address {node.address} includes a port number; set the port with the separate Port (port) key"
     yield from _of_binding(node.cpu_bind)
 
 
 def _of_partition(partition: PartitionConfig, config: Config) -> Iterator[str]:
     if partition.alternate and config.partition(partition.alternate) is None:
-        yield f"its alternate, {partition.alternate}, is no partition of this configuration"
+        yield f"the alternate partition {partition.alternate} is not defined"
     if partition.max_nodes is not None and partition.min_nodes > partition.max_nodes:
-        yield f"no job has at least {partition.min_nodes} nodes and at most {partition.max_nodes}"
+        yield f"no job can start because MinNodes ({partition.min_nodes}) exceeds MaxNodes ({partition.max_nodes})"
     if partition.max_time == 0:
-        yield 'no job starts within a time limit of 0; none is written "unlimited"'
+        yield 'no job can start because the maximum time limit is 0; use "unlimited" for no limit'
     yield from _of_binding(partition.cpu_bind)
 
 
 def _of_binding(text: str | None) -> Iterator[str]:
     if text and not bits_of_binding(text):
-        yield f"{text!r} is no way to bind tasks, such as core or socket; ignored"
+        yield f"the invalid CPU binding {text!r} is ignored; use a value such as core or socket"

@@ -51,7 +51,9 @@ def _read(path: str, plugin_dir: str | None, found: Plugstack, depth: int) -> No
                 pass
             case ["include", *patterns] if patterns:
                 if depth == _DEEPEST:
-                    raise ConfigError("expected no file that includes itself", file=path, line=number)
+                    raise ConfigError(
+                        "includes are nested too deeply; check whether a file includes itself", file=path, line=number
+                    )
                 for included in _matching(patterns, os.path.dirname(path)):  # noqa: PTH120
                     _read(included, plugin_dir, found, depth + 1)
             case ["required" | "optional" as kind, name, *arguments]:
@@ -68,9 +70,9 @@ def _lines_of(path: str) -> list[str]:
         with open(path, encoding="utf-8-sig", errors="surrogateescape") as file:
             text = file.read()
     except OSError as error:
-        raise ConfigError(f"expected a file that can be read ({error.strerror})", file=path) from error
+        raise ConfigError(f"cannot read the file: {error.strerror}", file=path) from error
     if "\0" in text:
-        raise ConfigError("expected text in UTF-8, without zero bytes", file=path)
+        raise ConfigError("expected UTF-8 text without NUL bytes", file=path)
     return text.split("\n")
 
 

@@ -41,15 +41,20 @@ def check(config: Config, warnings: list[str]) -> None:
     file = config.slurm_conf or config.source or "defaults"
     for word in config.suspend_exc_nodes:
         if (found := kept_list(word)) is None:
-            raise ConfigError("expected nodes, or nodes:count", file=file, key="SuspendExcNodes", value=word)
+            raise ConfigError(
+                "expected a node list with an optional count, such as n[1-8] or n[1-8]:2",
+                file=file,
+                key="SuspendExcNodes",
+                value=word,
+            )
         if unknown := sorted(set(found[0]) - {node.name for node in config.nodes}):
-            warnings.append(f"SuspendExcNodes: {unknown[0]} is no configured node")
+            warnings.append(f"SuspendExcNodes: {unknown[0]} is not a configured node")
     for name in sorted(set(config.suspend_exc_parts) - {each.name for each in config.partitions}):
-        warnings.append(f"SuspendExcParts: {name} is no configured partition")
+        warnings.append(f"SuspendExcParts: {name} is not a configured partition")
     for word in config.suspend_exc_states:
         if word.upper() not in KEPT_STATES:
             raise ConfigError(
-                f"expected some of {', '.join(KEPT_STATES)}", file=file, key="SuspendExcStates", value=word
+                f"expected one or more of {', '.join(KEPT_STATES)}", file=file, key="SuspendExcStates", value=word
             )
 
 

@@ -113,4 +113,8 @@ def _members(key: str, before: tuple, after: tuple) -> list[Change]:
 def check_not_emptied(config: Config) -> None:
     """A full disk or a failed copy leaves an empty file, which says: a cluster of one machine. Raises ConfigError."""
     if config.source and Path(config.source).is_file() and not Path(config.source).stat().st_size:
-        raise ConfigError("it is empty; where all defaults are meant, write [flurm] into it", file=config.source)
+        raise ConfigError(
+            "the file is empty, possibly after a failed copy; to use the defaults for all settings, put a [flurm] "
+            "line in it",
+            file=config.source,
+        )

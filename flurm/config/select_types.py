@@ -34,6 +34,6 @@ def doubt_about_slurmd(config: Config, version: int) -> str | None:
     if is_named or version > Version.V22_05:
         return None
     return (
-        f"{config.slurm_conf} has no SelectType. If this slurmd 22.05 reads that file, it can run no job: add "
-        "SelectType=select/linear, which is its default, and restart the controller"
+        f"{config.slurm_conf} has no SelectType. A slurmd 22.05 that reads this file defaults to a different plugin "
+        "than the controller and cannot run jobs: add SelectType=select/linear and restart the controller"
     )

@@ -32,9 +32,11 @@ def read(file: Source, warnings: list[str]) -> dict[str, str]:
             raise file.error("unknown key", ("slurm", name), short(value), hint)
         at, own = ("slurm", name), _own_names(key)
         if key.name in _PASSED_OVER or (key.name in _ALSO_HERE and own in file.table):
-            warnings.append(str(file.error(f"counts for nothing: {own} under [flurm] does", at, short(value))))
+            warnings.append(
+                str(file.error(f"this key is ignored; FLURM uses {own} under [flurm] instead", at, short(value)))
+            )
         elif own and key.name not in _ALSO_HERE:
-            raise file.error(f"expected as {own} under [flurm]", at, short(value))
+            raise file.error(f"not allowed in [flurm.slurm]; set {own} under [flurm] instead", at, short(value))
         else:
             found[key.name] = _checked(key, value, file, at, warnings)
     return found

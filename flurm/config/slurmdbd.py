@@ -31,7 +31,7 @@ __all__ = [
     "slurmdbd_conf_path",
 ]
 
-WITHOUT_EFFECT = "without effect"
+WITHOUT_EFFECT = "ignored because flurmdbd does not support it"
 _AS_IN_SLURM_CONF = (
     "AuthAltParameters",
     "AuthAltTypes",
@@ -69,7 +69,7 @@ SLURMDBD_CONF = Grammar(
             *(Key(archive, YES_NO) for _, archive in KINDS.values()),
         ),
         *block(
-            State.ACCEPTED, "flurmdbd does that in its own way",
+            State.ACCEPTED, "not needed: flurmdbd has built-in behavior for this setting",
             *_texts("CommitDelay DebugFlags DebugLevelSyslog HashPlugin LogTimeFormat MaxPurgeLimit MessageTimeout"),
             *_texts("PluginDir StorageType TCPTimeout TrackWCKey"),
         ),
@@ -127,15 +127,23 @@ def load_slurmdbd_conf(given: str | None = None) -> DaemonConfig:
             shared |= settings_of(key, each.value, warnings) if key.name in _AS_IN_SLURM_CONF else {}
             if key.state is State.DIFFERS and each.value.lower() not in key.same:
                 if key.name in _REFUSED:
-                    raise ValueError("flurmdbd does not have that: take the line out")
+                    raise ValueError(
+                        "flurmdbd does not support this setting and cannot safely ignore it; remove the line"
+                    )
                 warnings.append(f"{path}: {key.name} is {WITHOUT_EFFECT}")
         except ValueError as error:
             raise each.wrong(str(error)) from None
     said = {name: value for name, value in said.items() if value is not None}
     if "DbdHost" not in said:
-        raise ConfigError("expected the name of the host that runs the daemon", file=str(path), key="DbdHost")
+        raise ConfigError(
+            "this required key is missing; set it to the name of the host that runs flurmdbd",
+            file=str(path),
+            key="DbdHost",
+        )
     if os.stat(path).st_mode & 0o027:  # noqa: PTH116
-        raise ConfigError("it is for passwords, and others may read or write it: chmod 600", file=str(path))
+        raise ConfigError(
+            "permissions are too open for a file that may hold passwords; run `chmod 600` on it", file=str(path)
+        )
     ours = load(find_file())
     shared |= {"munge_key": ours.munge_key, "slurm_key": ours.slurm_key, "state_dir": f"{ours.state_dir}-dbd"}
     config = Config(**shared | _own(said, shared), slurm_conf=str(path), warnings=tuple(warnings))

@@ -37,7 +37,7 @@ def with_text(config: Config, name: str, text: str) -> Config:
     it; an empty one takes the key away. Raises ValueError."""
     key = SLURM_CONF.key(name)
     if key is None:
-        raise ValueError(f"expected a key of slurm.conf, {name} is none")
+        raise ValueError(f"{name} is not a slurm.conf key")
     texts = dict(config.slurm) | {key.name: text}
     if not text:
         del texts[key.name]

@@ -69,7 +69,9 @@ class Source:
             if name not in known:
                 raise self.error("unknown key", (*at, name), short(value), key_meant(name, keys, other))
             if isinstance(value, datetime.time):  # to TOML 02:00:00 is a time of day
-                raise self.error("expected in quotes", (*at, name), str(value))
+                raise self.error(
+                    "put this value in quotes; without them, TOML reads it as a time of day", (*at, name), str(value)
+                )
             try:
                 found[known[name].target] = known[name].parse(value)
             except ValueError as wrong:
@@ -95,7 +97,7 @@ def _text_of(path: str | Path) -> str:
     try:
         return Path(path).read_text(encoding="utf-8-sig")
     except OSError as error:
-        raise ConfigError(f"cannot read it: {error.strerror}", file=str(path)) from error
+        raise ConfigError(f"cannot read the file: {error.strerror}", file=str(path)) from error
     except UnicodeDecodeError as error:
         raise ConfigError("not TOML: expected UTF-8 text", file=str(path)) from error
 

@@ -33,14 +33,17 @@ def switches_beside(slurm_conf: str, plugin: str | None, nodes: list[str], warni
         return ()
     path = Path(slurm_conf).with_name(FILE)
     if not path.is_file():
-        warnings.append(f"{path}: there is none, though TopologyPlugin={plugin}: all nodes are equally far apart")
+        warnings.append(
+            f"{path}: file not found, although TopologyPlugin={plugin} is set; jobs are placed without regard to "
+            "network topology"
+        )
         return ()
     parsed = read(str(path), TOPOLOGY_CONF).checked()
     warnings += parsed.warnings
     if plugin.lower() == _BLOCK:
         named = {name for each in parsed.records["BlockName"] for name in _names(each.text("Nodes") or "", each)}
         if missing := [name for name in nodes if name not in named]:
-            warnings.append(f"{FILE}: nodes in no block: {fold(missing)}")
+            warnings.append(f"{FILE}: nodes that are not in any block: {fold(missing)}")
         return _blocks(
             parsed.records["BlockName"], next((each for each in parsed.settings if each.key == "BlockSizes"), None)
         )
@@ -67,7 +70,10 @@ def _blocks(records: list[Record], given: Setting | None) -> tuple[Switch, ...]:
     if given is not None:
         sizes = sorted(int(each) if each.isdecimal() else 0 for each in given.value.split(","))
         if not 0 < sizes[0] <= smallest or any(each % sizes[0] for each in sizes):
-            raise given.wrong(f"expected a size of at most {smallest} nodes, and multiples of it")
+            raise given.wrong(
+                f"the smallest block size must be from 1 to {smallest} nodes, and the other sizes must be multiples "
+                "of it"
+            )
     found, names = [], list(members)
     for level, size in enumerate(sizes):
         for group in (names[first : first + size // sizes[0]] for first in range(0, len(names), size // sizes[0])):
@@ -88,7 +94,7 @@ class _Tree:
         self._reach: dict[str, tuple[int, set[str]]] = {}
         for record in records:
             if record.name.value in self._records:
-                raise record.name.wrong("a switch of that name is there already")
+                raise record.name.wrong("this switch is defined more than once")
             self._records[record.name.value] = record
 
     def switches(self) -> tuple[Switch, ...]:
@@ -131,9 +137,11 @@ class _Tree:
         level, reached = 0, set[str]()
         for child in children:
             if child not in self._records:
-                raise record.settings["Switches"].wrong(f"no switch {child}")
+                raise record.settings["Switches"].wrong(f"switch {child} is not defined")
             if child in path:
-                raise record.settings["Switches"].wrong(f"expected a tree, but {child} is below itself")
+                raise record.settings["Switches"].wrong(
+                    f"the switches must form a tree, but {child} is part of a cycle"
+                )
             child_level, below = self._reached(child, path)
             level, reached = max(level, child_level + 1), reached | below
         return level, reached
@@ -146,9 +154,9 @@ class _Tree:
         twice = [name for name, count in counts.items() if count > 1 and name in self._rank]
         missing = [name for name in self._rank if name not in counts]
         for what, names in (
-            ("not configured", unknown),
-            ("below several leaf switches", in_order(twice)),
-            ("below no switch", missing),
+            ("not defined in slurm.conf", unknown),
+            ("connected to more than one leaf switch", in_order(twice)),
+            ("not connected to any switch", missing),
         ):
             if names:
                 self._warnings.append(f"{FILE}: nodes {what}: {fold(names)}")

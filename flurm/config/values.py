@@ -24,14 +24,14 @@ def text(value: object) -> str:
     """A piece of text that is not empty."""
     if isinstance(value, str) and value.strip():
         return value
-    raise ValueError("expected text")
+    raise ValueError("expected a non-empty string")
 
 
 def any_text(value: object) -> str:
     """Text that may be empty."""
     if isinstance(value, str):
         return value
-    raise ValueError("expected text")
+    raise ValueError("expected a string")
 
 
 def name(value: object) -> str:
@@ -149,7 +149,7 @@ def memory_mib(value: object) -> int:
         return value
     found = _MEMORY.fullmatch(value.strip()) if isinstance(value, str) else None
     if found is None:
-        raise ValueError('expected MiB as a number, or text like "64G"')
+        raise ValueError('expected MiB as a number, or a string like "64G"')
     count, unit = int(found[1]), found[2].lower()
     return -(-count // 1024) if unit == "k" else count * _MIB[unit]
 
@@ -206,7 +206,9 @@ def job_submit_plugins(value: object) -> tuple[str, ...]:
     """Plugins that look at submissions, in their order, with or without "job_submit/"."""
     found = tuple(each.strip().removeprefix("job_submit/") for each in strings(value))
     if unknown := [each for each in found if each not in JOB_SUBMIT_PLUGINS]:
-        raise ValueError(f"expected some of {', '.join(JOB_SUBMIT_PLUGINS)}; FLURM has no {', '.join(unknown)}")
+        raise ValueError(
+            f"expected one or more of {', '.join(JOB_SUBMIT_PLUGINS)}; FLURM does not support {', '.join(unknown)}"
+        )
     return found
 
 
@@ -218,7 +220,7 @@ def auth_alt_types(value: object) -> tuple[str, ...]:
         found = ("",)
     if set(found) <= {"jwt"}:
         return found
-    raise ValueError("expected jwt, or nothing")
+    raise ValueError("expected jwt, the only supported alternative authentication type")
 
 
 def words_of(*words: str) -> Parser:
@@ -261,7 +263,7 @@ def licenses(value: object) -> str:
         text = any_text(value)
         parse_licenses(text)
     except ValueError:
-        raise ValueError('expected names with counts, like "matlab:4,ansys:2"') from None
+        raise ValueError('expected license names with counts, like "matlab:4,ansys:2"') from None
     return text
 
 
@@ -287,7 +289,9 @@ def gres(value: object) -> str:
         return ",".join(gres(each) for each in value)
     if isinstance(value, dict):
         return ",".join(_gres_of(str(key), each) for key, each in value.items())
-    raise ValueError('expected text like "gpu:a100:4", a list of such, or { gpu = { type = "a100", count = 4 } }')
+    raise ValueError(
+        'expected a string like "gpu:a100:4", a list of such strings, or { gpu = { type = "a100", count = 4 } }'
+    )
 
 
 def _gres_of(kind: str, value: object) -> str:

@@ -33,7 +33,7 @@ def test_a_sites_file_is_read(tmp_path):
         7031,
     )
     assert config.accounting_purge == ages({"job": "12 months, archive", "step": "2 days"})
-    assert config.warnings[0].endswith("DefaultQOS is without effect")
+    assert config.warnings[0].endswith("DefaultQOS is ignored because flurmdbd does not support it")
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_a_sites_file_is_read(tmp_path):
         ("DbdPort=1", 0o600, "DbdHost"),
         ("DbdHost=a", 0o644, "chmod 600"),
         ("DbdHost=a\nPurgeJobAfter=2weeks", 0o600, "hours, days or months"),
-        ("DbdHost=a\nArchiveScript=/x", 0o600, "does not have that"),
+        ("DbdHost=a\nArchiveScript=/x", 0o600, "does not support this setting"),
         ("DbdHots=a", 0o600, "DbdHost"),
     ],
 )

@@ -51,7 +51,7 @@ def test_a_file_that_has_been_emptied_is_not_taken_for_a_cluster_of_one_machine(
     with running(tmp_path) as application:
         before = application.system.env.published.cluster.fingerprint
         application.config_path.write_text("")
-        assert "it is empty" in application.carry_out(Reconfigure()).text
+        assert "the file is empty" in application.carry_out(Reconfigure()).text
         assert application.system.env.published.cluster.fingerprint == before
 
 

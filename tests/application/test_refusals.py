@@ -16,10 +16,10 @@ from tests.thorough import thorough_only
 
 FAILED, WRONG_USAGE = 1, 2
 REFUSED = [
-    ("start --config none", FAILED, "none: cannot read it"),
+    ("start --config none", FAILED, "none: cannot read the file"),
     ("start --config noise", FAILED, "noise: not TOML"),
-    ("foreground --config none", FAILED, "none: cannot read it"),
-    ("status --config none", FAILED, "none: cannot read it"),
+    ("foreground --config none", FAILED, "none: cannot read the file"),
+    ("status --config none", FAILED, "none: cannot read the file"),
     ("simulate --plan noise", FAILED, "noise is not a valid fault plan"),
     ("simulate --plan empty", FAILED, "empty is not a valid fault plan"),
     ("simulate --plan directory", WRONG_USAGE, "directory"),

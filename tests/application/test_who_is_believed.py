@@ -54,7 +54,7 @@ def test_a_credential_that_covers_no_body_starts_no_job(alice, version, covers):
 
 def test_a_controller_that_is_root_believes_everybody_on_the_loopback_alone(tmp_path, monkeypatch):
     monkeypatch.setattr("os.getuid", lambda: 0)
-    with pytest.raises(ConfigError, match="this daemon is root, and with none anybody could be"):
+    with pytest.raises(ConfigError, match="anyone who can connect could run jobs as root"):
         Application(load(write_config(tmp_path, auth_type="none", slurmctld_host="0.0.0.0"))).start()
     with running(tmp_path, auth_type="none") as application:
         Client(("127.0.0.1", application.config.slurmctld_port), NoneSigner(ALICE, ALICE, "here")).ping()

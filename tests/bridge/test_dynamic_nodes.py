@@ -64,7 +64,7 @@ def test_a_dynamic_node_is_its_line_on_the_hardware_that_it_registers():
 
 def test_a_line_that_is_refused_is_told_what_is_wrong_with_it():
     told = created("NodeName=d1 State=CLOUD CPUs=2 Sockets=2 CoresPerSocket=2 ThreadsPerCore=2").text
-    assert told.endswith("expected cpus to be 4 (cores) or 8 (threads) of this node")
+    assert told.endswith("the CPU count must equal the node's number of cores (4) or threads (8)")
     assert created("NodeName=d1 State=CLOUD Socketz=2").text.endswith("did you mean Sockets?")
 
 

@@ -96,7 +96,10 @@ def test_who_may_have_tokens_made_and_for_how_long_is_read_from_either_file(tmp_
     for odd in ("soon", "0", "-5"):
         lax = config(tmp_path, slurm_conf=f"AuthAltParameters=max_token_lifespan={odd}\n")
         assert lax.max_token_lifespan == 0
-        assert f"slurm.conf:5: max_token_lifespan={odd}: expected a number of seconds; no limit" in lax.warnings[0]
+        assert (
+            f"slurm.conf:5: max_token_lifespan={odd}: expected a number of seconds; token lifetime is not limited"
+            in lax.warnings[0]
+        )
 
 
 def test_the_key_of_users_tokens_is_found_where_slurmctld_keeps_it_whatever_it_is(tmp_path):
@@ -137,9 +140,9 @@ def test_auth_none_has_no_key_and_is_for_ordinary_users(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("settings", "told"),
     [
-        ('slurmctld_host = "0.0.0.0"', "this daemon is root, and with none anybody could be"),
-        ('slurmctld_host = "0.0.0.0"', "0.0.0.0 is beyond it"),
-        ('nodes = [{ name = "n1", address = "10.0.0.1" }]', "10.0.0.1 is beyond it"),
+        ('slurmctld_host = "0.0.0.0"', "anyone who can connect could run jobs as root"),
+        ('slurmctld_host = "0.0.0.0"', "the configuration uses 0.0.0.0"),
+        ('nodes = [{ name = "n1", address = "10.0.0.1" }]', "the configuration uses 10.0.0.1"),
     ],
 )
 def test_root_does_not_take_the_network_for_whom_it_says_it_is(tmp_path, monkeypatch, settings, told):
@@ -157,9 +160,9 @@ def test_root_does_where_nobody_else_can_reach_him(tmp_path, monkeypatch, host):
 def test_bad_settings_are_refused_with_what_is_right(tmp_path):
     key_file(tmp_path / "empty.key", b"")
     key_file(tmp_path / "open.key", b"s" * 32, 0o644)
-    assert "expected jwt, or nothing" in refusal(tmp_path, 'auth_alt_types = ["kerberos"]')
+    assert "expected jwt, the only supported" in refusal(tmp_path, 'auth_alt_types = ["kerberos"]')
     assert "found 0" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "empty.key"')
     assert "only its owner and group may" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "open.key"')
     assert "cannot read the key" in refusal(tmp_path, 'auth_alt_types = ["jwt"]\njwt_key = "nowhere.key"')
-    assert "copy it from another host" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "nowhere.key"')
+    assert "copy the key from another host" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "nowhere.key"')
     assert "auth_type = slurm" in refusal(tmp_path, 'auth_type = "none"\ncred_type = "slurm"')

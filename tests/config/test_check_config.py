@@ -74,11 +74,11 @@ def test_a_key_that_slurm_takes_is_not_unknown(tmp_path, file, line):
 
 def test_a_power_action_is_refused_with_what_to_do_instead(tmp_path):
     (error,) = told(tmp_path, "slurm.conf", "PowerAction=nap Location=slurmd Program=/bin/true")["errors"]
-    assert "give the programs themselves to ResumeProgram" in error["expected"]
+    assert "set ResumeProgram" in error["expected"]
 
 
 def test_a_site_hears_that_its_containers_need_runtimerun(tmp_path):
-    assert "none without" in told(tmp_path, "oci.conf", "RunTimeCreate=make")["differs"][0]
+    assert "requires RunTimeRun" in told(tmp_path, "oci.conf", "RunTimeCreate=make")["differs"][0]
 
 
 def checked_slurmdbd_conf(folder, text):
@@ -94,7 +94,7 @@ def test_a_slurmdbd_conf_is_checked_as_flurmdbd_reads_it(tmp_path):
         0,
         [
             "Settings that behave differently under FLURM (1):",
-            f"  {path}:3: DefaultQOS = 'normal': without effect",
+            f"  {path}:3: DefaultQOS = 'normal': ignored because flurmdbd does not support it",
             f"{path}: FLURM can start with this file.",
         ],
     )
@@ -132,8 +132,8 @@ TWO_ON_A_RANGE = "SlurmctldHost=a\nSlurmctldHost=b\nSlurmctldPort=6810-6817"
     ("text", "section", "words"),
     [
         ("SuspendTime=5", "warnings", "power saving is off"),
-        (POWER + "SuspendExcParts=none", "warnings", "none is no configured partition"),
-        (POWER + "SuspendExcStates=idle", "errors", "expected some of CLOUD"),
+        (POWER + "SuspendExcParts=none", "warnings", "none is not a configured partition"),
+        (POWER + "SuspendExcStates=idle", "errors", "expected one or more of CLOUD"),
         (TWO_ON_A_RANGE, "errors", "raft_port (6816)"),
         ("JobSubmitPlugins=lua", "warnings", "job_submit.lua: No such file"),
         ("BurstBufferType=burst_buffer/lua", "warnings", "burst_buffer.lua: No such file"),

@@ -34,13 +34,13 @@ def test_a_line_about_other_things_leaves_the_processors_to_the_machine():
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("Feature=x nodename=other", "NodeName: not allowed here: -N gives"),
+        ("Feature=x nodename=other", "NodeName: not allowed here: use -N"),
         ("Port=7", "Port: not allowed here: .* listens on"),
         ("NodeAddr=10.0.0.1", "NodeAddr: not allowed here"),
         ("Wieght=3", "Wieght = '3': unknown key in a NodeName line; did you mean Weight"),
         ("CPUs=many", "CPUs = 'many': expected a whole number"),
         ("feature", "expected Key=Value"),
-        ("CPUs=1\nSlurmUser=bob", "expected one line"),
+        ("CPUs=1\nSlurmUser=bob", "on a single line"),
     ],
 )
 def test_what_cannot_be_honoured_is_refused(line, said):

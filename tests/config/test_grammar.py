@@ -1,4 +1,4 @@
-"""The grammar of slurm.conf, as slurmctld 22.05 and 24.11 read it; mutated files; the page made from the tables."""
+"""The grammar of slurm.conf, as slurmctld 22.05 and 24.11 read it; mutated files."""
 
 from __future__ import annotations
 
@@ -16,12 +16,10 @@ from flurm.config import ConfigError, Machine
 from flurm.config.from_slurm import interpret
 from flurm.config.slurmconf import Files, parse_slurm_conf, read_slurm_conf
 from flurm.config.slurmconf.companions import CGROUP_CONF, GRES_CONF, JOB_CONTAINER_CONF, TOPOLOGY_CONF
-from flurm.config.slurmconf.docs import replaced
 from flurm.config.slurmconf.parser import parse
 from tests.config import echo
 
 HOST = Machine(hostname="ctl1")
-PAGE = Path(__file__).parents[2] / "docs" / "slurm-conf.md"
 
 
 class Folder(Files):
@@ -88,9 +86,12 @@ def test_text_is_read_as_slurmctld_reads_it(text, value):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("KillWait=3 MinJobAge=7\n", "slurm.conf:1: MinJobAge = '7': expected on a line of its own, KillWait stands"),
+        (
+            "KillWait=3 MinJobAge=7\n",
+            "slurm.conf:1: MinJobAge = '7': this key must be on its own line, but it follows KillWait",
+        ),
         ("SchedulerParameters=a,\\\n  b\n", "slurm.conf:1: expected Key=Value, found 'b'"),
-        ("\nKillWait=\n", "slurm.conf:2: expected a value behind KillWait="),
+        ("\nKillWait=\n", "slurm.conf:2: expected a value after KillWait="),
         ("KillWait=-1\n", "slurm.conf:1: KillWait = '-1': expected a whole number from 0 to 65535"),
         ("KillWait=5k\n", "slurm.conf:1: KillWait = '5k': expected a whole number from 0 to 65535"),
         ("Kill.Wait=5\n", "slurm.conf:1: Kill.Wait = '5': unknown key; did you mean KillWait?"),
@@ -98,7 +99,7 @@ def test_text_is_read_as_slurmctld_reads_it(text, value):
         ("NodeName=a CPUs=2, RealMemory=3\n", "slurm.conf:1: CPUs = '2,': expected a whole number"),
         ("NodeName=a NodeName=b\n", "slurm.conf:1: NodeName = 'b': unknown key in a NodeName line"),
         ("DisableRootJobs=maybe\n", "slurm.conf:1: DisableRootJobs = 'maybe': expected YES or NO"),
-        ("DebugFlags=Backfil\n", "slurm.conf:1: DebugFlags = 'Backfil': expected debug flags, Backfil is none"),
+        ("DebugFlags=Backfil\n", "slurm.conf:1: DebugFlags = 'Backfil': unknown debug flag Backfil"),
         ("Include=x.conf\n", "slurm.conf:1: Include = 'x.conf': unknown key"),
         ("Include x.conf\n", "slurm.conf:1: Include: cannot read x.conf: No such file or directory"),
     ],
@@ -140,7 +141,10 @@ def test_nodes_that_are_down_by_the_file_have_its_state_and_reason():
     conf = parse_slurm_conf('NodeName=a[1-3]\nDownNodes=a1 State=DRAIN Reason="a fan"\nDownNodes=a2,a9\n')
     one, two, three = interpret(conf, HOST, warnings).nodes
     assert (one.state, one.reason, two.state, two.reason) == ("DRAIN", "a fan", "DOWN", "Set in slurm.conf")
-    assert (three.state, warnings) == ("UNKNOWN", ["slurm.conf:3: no node a9; ignored"])
+    assert (three.state, warnings) == (
+        "UNKNOWN",
+        ["slurm.conf:3: DownNodes lists the unknown node a9, which is ignored"],
+    )
 
 
 @pytest.mark.parametrize(
@@ -200,7 +204,7 @@ def test_check_config_tells_what_is_wrong_and_what_will_differ():
     told = done.output.replace(f"{folder}/", "")
     assert done.exit_code == 1
     assert "Errors (2):\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in told
-    assert "slurm.conf:2: PrEpPlugins = '/x.sh': prologs and epilogs are programs" in told
+    assert "slurm.conf:2: PrEpPlugins = '/x.sh': FLURM runs prolog and epilog scripts" in told
     assert "slurm.conf:5: PartitionName Topology = 't'" in told and "PrivateData" not in told
 
 
@@ -222,7 +226,3 @@ def test_check_config_does_not_call_the_other_names_of_feature_and_cpus_meaningl
     path = tmp_path / "slurm.conf"
     path.write_text("ClusterName=c\nSlurmctldHost=h\nNodeName=n1 Procs=4 Features=fast\n")
     assert CliRunner().invoke(command, [str(path)]).output == f"{path}: FLURM can start with this file.\n"
-
-
-def test_the_page_of_keys_is_the_one_that_the_tables_make():
-    assert replaced(PAGE.read_text()) == PAGE.read_text()

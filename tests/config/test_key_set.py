@@ -69,7 +69,7 @@ def test_a_set_is_read_again_and_a_faulty_one_changes_nothing(tmp_path):
     key_file(tmp_path / "slurm.jwks", key_set(entry("b")).encode())
     read_keys_again(Authority(signer))
     key_file(tmp_path / "slurm.jwks", b"")
-    with pytest.raises(ConfigError, match="set of keys"):
+    with pytest.raises(ConfigError, match="invalid JWKS key file"):
         read_keys_again(Authority(signer))
     assert header_of(seal_token(signer.key, CLAIMS))["kid"] == "b"
     with pytest.raises(ForgedCredential):
@@ -79,11 +79,11 @@ def test_a_set_is_read_again_and_a_faulty_one_changes_nothing(tmp_path):
 @pytest.mark.parametrize(
     ("entries", "said"),
     [
-        ((), "it has none"),
-        ((entry("a"), entry("a")), "the same `kid`"),
+        ((), "contains no keys"),
+        ((entry("a"), entry("a")), "the same key ID"),
         ((entry("a", use="default"), entry("b", use="default")), "more than one"),
-        ((entry("a", k="c2hvcnQ"),), "`k` of a has fewer than 16 bytes"),
-        ((entry("a", k="no base64!"),), "`k` of a is not base64"),
+        ((entry("a", k="c2hvcnQ"),), "of key a has fewer than 16 bytes"),
+        ((entry("a", k="no base64!"),), "of key a is not base64"),
         ((entry("a", alg="RS256"),), "RS256"),
         (({"kid": "a"},), "missing required field `k`"),
     ],

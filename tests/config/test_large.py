@@ -32,7 +32,7 @@ def test_a_list_of_addresses_is_spelled_out_once_and_not_for_each_node(tmp_path,
 
 
 def test_too_few_addresses_are_told_with_their_place_in_the_file(tmp_path):
-    with pytest.raises(ConfigError, match=r"flurm\.toml.*expected 1 or 3 in address"):
+    with pytest.raises(ConfigError, match=r"flurm\.toml.*expected 1 or 3 values .* in address"):
         loaded(tmp_path, toml='[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.[1-2]"\n')
 
 

@@ -210,21 +210,27 @@ def test_overrides_beat_the_file_and_are_checked_alike(tmp_path):
         ),
         (
             "[flurm]\nmax_message_size = 200000\nmax_request_memory = 100000\n",
-            "3: max_request_memory = 100000: expected at least max_message_size (200000 bytes); lower that one as well",
+            "3: max_request_memory = 100000: expected at least max_message_size (200000 bytes); "
+            "raise this value or lower max_message_size",
         ),
         ("[flurm]\nfirst_job_id = 9\nmax_job_id = 8\n", "3: max_job_id = 8: expected at least first_job_id (9)"),
-        ("[flurm]\nraft_port = 6817\n", "2: raft_port = 6817: expected another port than slurmctld_port"),
+        (
+            "[flurm]\nraft_port = 6817\n",
+            "2: raft_port = 6817: this port is also used for slurmctld_port; choose a different port",
+        ),
         (
             "[flurm]\nslurmctld_port_count = 4\nraft_port = 6820\n",
-            "3: raft_port = 6820: expected another port than slurmctld_port",
+            "3: raft_port = 6820: this port is also used for slurmctld_port; choose a different port",
         ),
         (
             "[flurm]\nslurmctld_port_count = 4\n",
-            "1: slurmctld_port = 6817: its ports 6817-6820 include slurmd_port (6818); name another in flurm.toml",
+            "1: slurmctld_port = 6817: the port range 6817-6820 includes slurmd_port (6818); "
+            "set a different slurmd_port in flurm.toml",
         ),
         (
             "[flurm]\nslurmctld_port = 65530\nslurmctld_port_count = 7\n",
-            "3: slurmctld_port_count = 7: expected at most 6 ports from slurmctld_port on",
+            "3: slurmctld_port_count = 7: expected at most 6 ports, "
+            "because the range that starts at slurmctld_port cannot go past 65535",
         ),
         (
             '[flurm]\n[[flurm.partitions]]\nname = "a"\n[[flurm.partitions]]\nname = "b"\nmax_tme = 1\n',
@@ -238,15 +244,21 @@ def test_overrides_beat_the_file_and_are_checked_alike(tmp_path):
             '[[flurm.partitions]]\nname = "gpu"\n[flurm.slurmd]\npartitions = "gpus"\n',
             "4: slurmd.partitions = 'gpus': unknown partition; did you mean gpu?",
         ),
-        ('[[flurm.nodes]]\nname = "a"\n[[flurm.nodes]]\nname = "a"\n', "4: nodes[1].name = 'a': is there twice"),
+        (
+            '[[flurm.nodes]]\nname = "a"\n[[flurm.nodes]]\nname = "a"\n',
+            "4: nodes[1].name = 'a': this name is defined more than once",
+        ),
         ("[[flurm.nodes]]\ncpus = 1\n", "1: nodes[0].name: expected a name"),
         ("[flurm]\nx = = 1\n", "2: not TOML: Invalid value"),
         (
             "[flurm.slurm]\nPrologFlag = 'Alloc'\n",
             "2: slurm.PrologFlag = 'Alloc': unknown key; did you mean PrologFlags?",
         ),
-        ("[flurm.slurm]\nKillWait = 3\n", "2: slurm.KillWait = 3: expected as kill_wait under [flurm]"),
-        ('[flurm]\nslurm_conf = "no"\n', "2: slurm_conf = 'no': expected the path of a slurm.conf that exists"),
+        (
+            "[flurm.slurm]\nKillWait = 3\n",
+            "2: slurm.KillWait = 3: not allowed in [flurm.slurm]; set kill_wait under [flurm] instead",
+        ),
+        ('[flurm]\nslurm_conf = "no"\n', "2: slurm_conf = 'no': file not found; expected the path of a slurm.conf"),
     ],
 )
 def test_a_wrong_value_is_refused_with_place_and_remedy(tmp_path, text, message):
@@ -254,7 +266,7 @@ def test_a_wrong_value_is_refused_with_place_and_remedy(tmp_path, text, message)
 
 
 def test_a_file_that_is_not_there_is_named(tmp_path):
-    with pytest.raises(ConfigError, match=r"nope.toml: cannot read it: No such file or directory"):
+    with pytest.raises(ConfigError, match=r"nope.toml: cannot read the file: No such file or directory"):
         load(tmp_path / "nope.toml", machine=HOST)
 
 
@@ -283,7 +295,7 @@ def test_a_configured_node_that_names_a_partition_which_does_not_have_it_is_told
     partition = '[[flurm.partitions]]\nname = "a"\nnodes = "n1"\n'
     path.write_text(f'[[flurm.nodes]]\nname = "box"\n{partition}[flurm.slurmd]\npartitions = "a"\n')
     (warning,) = load(path, machine=HOST).warnings
-    assert warning.startswith(f"{path}:7: slurmd.partitions = 'a': box is configured as a node, so this counts for")
+    assert warning.startswith(f"{path}:7: slurmd.partitions = 'a': ignored because node box is defined")
 
 
 def test_a_file_that_begins_with_a_byte_order_mark_is_read(tmp_path):

@@ -77,23 +77,23 @@ def test_certificates_lie_below_the_state_directory_unless_told_otherwise(tmp_pa
 def test_a_missing_certificate_is_named_with_the_command_that_makes_it(tmp_path):
     told = refusal(loaded(tmp_path, NAMED + 'slurmctld_host = "127.0.0.1"\n'))
     assert "flurm.toml: raft_ca = " in told
-    assert "there is no such file; make certificates for all controllers with " in told
+    assert "the file does not exist; create TLS certificates for all controllers with " in told
     assert "`flurm cert bootstrap DIR one two three` and copy DIR/one/*.pem to " in told
 
 
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("raft_bootstrap = false", "raft_bootstrap = False: expected the others in controllers: they take this one in"),
-        (NAMED, "expected this controller among them: an entry with its slurmctld_host and slurmctld_port"),
-        (NAMED + 'slurmctld_host = "127.0.0.2"', "raft_port = 6816: expected the raft_port that stands for this"),
+        ("raft_bootstrap = false", "raft_bootstrap = False: this controller is set to join an existing cluster"),
+        (NAMED, "missing from the list; add an entry that matches its slurmctld_host and slurmctld_port"),
+        (NAMED + 'slurmctld_host = "127.0.0.2"', "raft_port = 6816: does not match the raft_port of this"),
         (
             'controllers = [{ name = "one", host = "a" }, { name = "one", host = "b" }]\nslurmctld_host = "a"',
-            "expected another name and another address for each",
+            "each controller needs a unique name and a unique address",
         ),
         (
             'controllers = [{ name = "one", host = "a" }, { name = "two", host = "a" }]\nslurmctld_host = "a"',
-            "expected another name and another address for each",
+            "each controller needs a unique name and a unique address",
         ),
     ],
 )

@@ -259,7 +259,7 @@ def test_a_home_that_hangs_keeps_nobody_from_the_sites_cluster(hanging_home, cap
     own, answers = hanging_home
     assert load_nearest().cluster_name == "site"
     assert not answers.is_set()
-    assert f"{own} does not answer" in capsys.readouterr().err
+    assert f"{own} is not responding" in capsys.readouterr().err
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Linux lists its sockets in a file")

@@ -1,18 +1,24 @@
-"""docs/configuration.md lists every key of flurm.toml with its default, and what slurm.conf calls it."""
+"""The generated configuration reference is up to date, and covers every key with its type and default."""
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from flurm.config import Config, NodeConfig, PartitionConfig, SlurmdConfig, load, settings
+from flurm.config.reference import flurm_toml, slurm_conf
+from flurm.config.reference.markdown import descriptions
 from flurm.config.slurmconf import SLURM_CONF, State
 from flurm.config.slurmconf.parameters import KEYS, PARAMETERS
 from tests.config.test_load import HOST, USER
 
-PAGE = Path(__file__).parents[2] / "docs" / "configuration.md"
-NOT_ACTED_ON = ", not acted on yet"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / flurm_toml.PAGE
+NOT_ACTED_ON = " (differs)"
 SECTIONS = {
     "## `[flurm]`": (Config(), settings.CLUSTER, SLURM_CONF.keys),
     "## `[[flurm.partitions]]`": (
@@ -24,25 +30,24 @@ SECTIONS = {
 
 
 def rows_of(section: str) -> dict[str, list[str]]:
-    """Key -> the cells behind it, of the tables of a section."""
+    """Key -> the cells after its type, of the tables of a section."""
     _, _, rest = PAGE.read_text().partition(f"\n{section}\n")
     lines = [line.strip("|").split("|") for line in rest.partition("\n## ")[0].splitlines() if line.startswith("| `")]
-    return {cells[0].strip().strip("`"): [cell.strip() for cell in cells[1:]] for cells in lines}
+    return {cells[0].strip().strip("`"): [cell.strip() for cell in cells[2:]] for cells in lines}
 
 
 def written(value: object) -> str:
     """A default as the page has it."""
     if value in (None, "", (), {}):
         return "none"
-    if isinstance(value, bool):
-        return str(value).lower()
-    return f"`{value}`" if isinstance(value, str) else str(list(value) if isinstance(value, tuple) else value)
+    return f"`{json.dumps(value)}`"
 
 
 def is_found_out(record: object, name: str) -> bool:
     """Whether a default follows from the machine or from other keys, so that the page says it in words."""
     return not isinstance(record, Config) or any(
-        getattr(load(None, machine=each), name) != getattr(record, name) for each in (HOST, USER)
+        getattr(load(None, machine=each), name) != getattr(record, name)
+        for each in (HOST, USER, replace(USER, ordinary_uid=1000))
     )
 
 
@@ -83,3 +88,32 @@ def test_the_page_says_which_keys_take_a_restart():
     rows = rows_of("## `[flurm]`")
     wanted = {key.name for key in settings.CLUSTER if key.restart}
     assert {name for name in rows if name not in settings.CLUSTER_TABLES and rows[name][2] == "yes"} == wanted
+
+
+@pytest.mark.parametrize("generator", [flurm_toml, slurm_conf], ids=lambda each: each.PAGE)
+def test_the_committed_page_is_up_to_date(generator):
+    assert PAGE.with_name(generator.PAGE).read_text() == generator.render(), "run `make reference`"
+
+
+def test_exactly_the_computed_defaults_are_described_in_words():
+    described = {key.name for key in settings.CLUSTER if descriptions("flurm")[key.name].default}
+    computed = {key.name for key in settings.CLUSTER if is_found_out(Config(), key.target)}
+    assert described == computed
+
+
+@pytest.mark.parametrize("table", slurm_conf.TABLES)
+def test_every_slurm_conf_key_is_described_and_no_other(table):
+    keys = slurm_conf.TABLES[table]
+    texts = {key.name: slurm_conf.summarize(table, key) if key.state is State.ACTS else key.note for key in keys}
+    assert [name for name, text in texts.items() if not text] == []
+    assert descriptions(table).keys() <= texts.keys()
+
+
+def test_types_show_the_bounds_and_choices_of_the_parser():
+    types = {key.name: flurm_toml.describe_type(key.parse) for key in settings.CLUSTER}
+    assert (types["return_to_service"], types["auth_type"]) == ("integer, 0 to 2", "`munge`, `none`, `slurm`")
+
+
+def test_loading_a_configuration_does_not_import_the_reference():
+    code = "import sys; from flurm.config import load; load(None); print('flurm.config.reference' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"

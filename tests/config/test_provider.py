@@ -127,7 +127,7 @@ def test_the_file_is_read_again_and_a_faulty_one_changes_nothing(tmp_path):
         ("<html>", 0o644, "malformed"),
         ('{"keys": []}', 0o644, "no key for RS256"),
         ('{"keys": [{"kty": "RSA", "kid": "a"}]}', 0o644, "lacks"),
-        ('{"keys": [{"kty": "RSA", "kid": "a", "n": "AA", "e": "AQAB"}]}', 0o644, "set of keys"),
+        ('{"keys": [{"kty": "RSA", "kid": "a", "n": "AA", "e": "AQAB"}]}', 0o644, "provider's public keys"),
         (None, 0o646, "chmod o-w"),
     ],
 )

@@ -73,9 +73,15 @@ def test_a_setting_written_as_text_is_read_as_the_same_setting():
         ("PrologEpilogTimeout = 'soon'", "slurm.PrologEpilogTimeout = 'soon': expected a whole number from 0 to 65535"),
         ("SuspendTime = 'later'", "slurm.SuspendTime = 'later': expected seconds, \"[days-]hours:minutes:seconds\""),
         ("PrologFlags = ['Alloc', 'Aloc']", "slurm.PrologFlags = ['Alloc', 'Aloc']: expected one or more of Alloc"),
-        ("TCPTimeout = 3", "slurm.TCPTimeout = 3: expected as tcp_timeout under [flurm]"),
-        ("StateSaveLocation = '/x'", "slurm.StateSaveLocation = '/x': expected as state_dir under [flurm]"),
-        ("AuthInfo = 'ttl=3'", "slurm.AuthInfo = 'ttl=3': expected as munge_socket and munge_ttl under [flurm]"),
+        ("TCPTimeout = 3", "slurm.TCPTimeout = 3: not allowed in [flurm.slurm]; set tcp_timeout under [flurm]"),
+        (
+            "StateSaveLocation = '/x'",
+            "slurm.StateSaveLocation = '/x': not allowed in [flurm.slurm]; set state_dir under [flurm]",
+        ),
+        (
+            "AuthInfo = 'ttl=3'",
+            "slurm.AuthInfo = 'ttl=3': not allowed in [flurm.slurm]; set munge_socket and munge_ttl under [flurm]",
+        ),
     ],
 )
 def test_a_bad_text_in_flurm_toml_is_refused_with_its_place(tmp_path, text, message):
@@ -150,4 +156,4 @@ def test_the_key_of_flurm_toml_wins_over_slurms_name_for_it(tmp_path):
 def test_older_names_of_controllers_are_passed_over_as_by_the_first_release(tmp_path, name):
     config = _with_table(tmp_path, f"{name} = 'head'")
     assert (config.controllers, config.slurm) == ((), {})
-    assert any(name in each and "counts for nothing" in each for each in config.warnings)
+    assert any(name in each and "this key is ignored" in each for each in config.warnings)

@@ -26,15 +26,15 @@ def test_a_value_that_cannot_be_honoured_is_refused(tmp_path, text, said):
         (NODE + 'gres = "gpu:2:a100"', "node n: gres"),
         (NODE + 'gres = "gpu=2"', "node n: gres"),
         (NODE + 'gres = "2"', "node n: gres"),
-        (NODE + 'cpu_bind = "cors"', "node n: 'cors'"),
+        (NODE + 'cpu_bind = "cors"', "node n: the invalid CPU binding 'cors'"),
         (NODE + 'address = "10.0.0.1:7001"', "node n: the address"),
-        ('[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.1"', "n[1-3]: all at 10.0.0.1"),
-        (PARTITION + 'cpu_bind = "cors"', "partition p: 'cors'"),
+        ('[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.1"', "n[1-3]: these nodes share address 10.0.0.1"),
+        (PARTITION + 'cpu_bind = "cors"', "partition p: the invalid CPU binding 'cors'"),
         (PARTITION + 'alternate = "mian"', "mian"),
-        (PARTITION + "min_nodes = 3\nmax_nodes = 2", "at least 3"),
+        (PARTITION + "min_nodes = 3\nmax_nodes = 2", "MinNodes (3) exceeds"),
         ('max_time_limit = "0:00"', '"unlimited"'),
-        (PARTITION + "max_time = 0", "partition p: no job starts"),
-        ('preempt_mode = "requeue"', "no job is preempted"),
+        (PARTITION + "max_time = 0", "partition p: no job can start because the maximum time"),
+        ('preempt_mode = "requeue"', "preemption is disabled"),
     ],
 )
 def test_a_value_that_does_not_do_what_it_seems_to_is_warned_of(tmp_path, text, said):
@@ -43,7 +43,10 @@ def test_a_value_that_does_not_do_what_it_seems_to_is_warned_of(tmp_path, text, 
 
 
 def test_so_it_is_in_a_slurm_conf(tmp_path):
-    assert "nodes n[1-2]: 'cors'" in told(tmp_path, "slurm.conf", "NodeName=n[1-2] CpuBind=cors")["warnings"][0]
+    assert (
+        "nodes n[1-2]: the invalid CPU binding 'cors'"
+        in told(tmp_path, "slurm.conf", "NodeName=n[1-2] CpuBind=cors")["warnings"][0]
+    )
 
 
 @pytest.mark.parametrize(
@@ -78,7 +81,10 @@ def test_a_default_time_beyond_the_limit_does_not_keep_jobs_waiting_for_ever(tmp
         (NODE + "gpus = 2", "did you mean gres?"),
         ("\n[[flurm.node]]", "3: node: unknown key; did you mean nodes?"),
         ("\n[[nodes]]", "3: nodes: unknown key; did you mean [[flurm.nodes]]?"),
-        ("max_time_limit = 02:00:00", "max_time_limit = '02:00:00': expected in quotes"),
+        (
+            "max_time_limit = 02:00:00",
+            "max_time_limit = '02:00:00': put this value in quotes; without them, TOML reads it as a time of day",
+        ),
         ("max_time_limit = 48:00:00", 'did you mean max_time_limit = "48:00:00"?'),
         (NODE + "memory = 64G  # each", 'did you mean memory = "64G"?'),
         ("job_requeue = False", "did you mean job_requeue = false?"),

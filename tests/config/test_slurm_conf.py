@@ -74,7 +74,9 @@ def test_a_range_of_ports_is_listened_on_and_told_unless_flurm_toml_names_one(tm
 def test_slurms_programs_are_told_to_use_ipv6_where_a_controller_has_no_other_address(tmp_path):
     text = "SlurmctldHost=ctl1(::1)\nCommunicationParameters=NoAddrCache"
     missing, there = site(tmp_path, text), site(tmp_path, f"{text},EnableIPv6")
-    assert missing.warnings == ("::1: Slurm's programs go there with CommunicationParameters=EnableIPv6 alone",)
+    assert missing.warnings == (
+        "Slurm's programs need CommunicationParameters=EnableIPv6 to reach the controller address ::1",
+    )
     assert there.warnings == ()
     for config in (missing, there):
         assert "CommunicationParameters=NoAddrCache,EnableIPv6\n" in render_slurm_conf(config)
@@ -88,7 +90,7 @@ def test_slurms_programs_are_told_to_use_ipv6_where_a_controller_has_no_other_ad
 )
 def test_a_site_is_told_that_a_partition_cannot_have_jobs_count_for_no_memory(tmp_path, text, is_told):
     text += "\nPartitionName=zero DefMemPerCPU=0"
-    assert ["DefMemPerCPU=0 is as if unset" in each for each in site(tmp_path, text).warnings] == [True] * is_told
+    assert ["DefMemPerCPU=0 is ignored" in each for each in site(tmp_path, text).warnings] == [True] * is_told
 
 
 @pytest.mark.parametrize(("timeout", "extra", "silent_s"), [
@@ -136,7 +138,7 @@ def test_several_node_daemons_of_one_host_have_a_port_each(tmp_path, text, ports
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("17001-17004", "expected 1 or 3 in port '17001-17004', found 4"),
+        ("17001-17004", "expected 1 or 3 values (one per node) in port '17001-17004', found 4"),
         ("65534-65536", "expected a port from 1 to 65535"),
         ("17001-17003x", "17001-17003x"),
     ],
@@ -181,16 +183,19 @@ def test_processors_are_counted_as_slurm_counts_them(tmp_path, line, shape):
     [
         ("\nKilWait=3\n", "slurm.conf:2: KilWait = '3': unknown key; did you mean KillWait?"),
         ("KillWait=x\n", "slurm.conf:1: KillWait = 'x': expected a whole number from 0 to 65535"),
-        ("TLSType=tls/s2n\n", "slurm.conf:1: TLSType = 'tls/s2n': expected tls/none: FLURM does not encrypt"),
+        ("TLSType=tls/s2n\n", "slurm.conf:1: TLSType = 'tls/s2n': expected tls/none: FLURM does not support TLS"),
         ("SlurmctldPort=6820-6817\n", "slurm.conf:1: SlurmctldPort = '6820-6817': expected a port from 1 to 65535, or"),
         ("NodeName=a CPU=3\n", "slurm.conf:1: CPU = '3': unknown key in a NodeName line; did you mean CPUs?"),
         ("NodeName=a\nPartitionName=p Nodes=ab\n", "slurm.conf:2: Nodes = 'ab': unknown node ab"),
-        ("MaxJobId=8\nFirstJobId=9\n", "slurm.conf:1: MaxJobId = '8': job ids go from FirstJobId (9) to MaxJobId (8)"),
+        (
+            "MaxJobId=8\nFirstJobId=9\n",
+            "slurm.conf:1: MaxJobId = '8': MaxJobId (8) must not be less than FirstJobId (9)",
+        ),
         ("KillWait\n", "slurm.conf:1: expected Key=Value, found 'KillWait'"),
         ("include slurm.conf\n", None),
         (
             "NodeName=a CPUs=2 Sockets=2 CoresPerSocket=2 ThreadsPerCore=2\n",
-            "slurm.conf:1: NodeName = 'a': expected cpus to be 4 (cores) or 8 (threads) of this node",
+            "slurm.conf:1: NodeName = 'a': the CPU count must equal the node's number of cores (4) or threads (8)",
         ),
     ],
 )
@@ -284,7 +289,7 @@ def test_a_munge_key_may_have_any_length_that_munged_takes(tmp_path):
 # What munged 0.5.15 refuses, and what it takes.
 @pytest.mark.parametrize("mode", [0o640, 0o620, 0o604, 0o602])
 def test_a_munge_key_that_others_have_too_is_refused_with_the_remedy(tmp_path, mode):
-    with pytest.raises(ConfigError, match=f"only its owner may read or write, found mode {mode:04o}.*chmod 0600"):
+    with pytest.raises(ConfigError, match=f"mode {mode:04o}.*only its owner may have access.*chmod 0600"):
         munge_key(tmp_path / "key", 128, mode)
 
 

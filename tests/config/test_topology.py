@@ -47,26 +47,26 @@ def test_what_is_odd_is_told(loaded):
     config = loaded("SwitchName=s1 Nodes=n[1-2],zz\nSwitchName=s2 Nodes=n2\nSwitchName=s3 Switches=s[1-2]\n")
     assert config.switches[2] == Switch("s3", 1, "n[1-2]", "s[1-2]")
     assert config.warnings[-3:] == (
-        "topology.conf: nodes not configured: zz",
-        "topology.conf: nodes below several leaf switches: n2",
-        "topology.conf: nodes below no switch: n[3-4]",
+        "topology.conf: nodes not defined in slurm.conf: zz",
+        "topology.conf: nodes connected to more than one leaf switch: n2",
+        "topology.conf: nodes not connected to any switch: n[3-4]",
     )
 
 
 def test_without_the_file_there_are_no_switches_and_a_warning(loaded):
     config = loaded()
     assert config.switches == ()
-    assert "topology.conf: there is none" in config.warnings[-1]
+    assert "topology.conf: file not found" in config.warnings[-1]
 
 
 @pytest.mark.parametrize(
     ("topology", "line", "why"),
     [
-        ("SwitchName=top Switches=s2,s1\nSwitchName=s1 Nodes=n1\n", 1, "no switch s2"),
+        ("SwitchName=top Switches=s2,s1\nSwitchName=s1 Nodes=n1\n", 1, "switch s2 is not defined"),
         ("SwitchName=s2 Nodes=n1\nSwitchName=s1 Nodes=n2 Switches=s2\n", 2, "Nodes or Switches, found both"),
         ("SwitchName=s1\n", 1, "expected Nodes or Switches"),
-        ("SwitchName=s1 Switches=s2\nSwitchName=s2 Switches=s1\n", 2, "a tree, but s1 is below itself"),
-        ("SwitchName=s1 Nodes=n1\nSwitchName=s1 Nodes=n2\n", 2, "there already"),
+        ("SwitchName=s1 Switches=s2\nSwitchName=s2 Switches=s1\n", 2, "a tree, but s1 is part of a cycle"),
+        ("SwitchName=s1 Nodes=n1\nSwitchName=s1 Nodes=n2\n", 2, "defined more than once"),
         ("SwitchName=s1 Nodes=n[1\n", 1, "n[1"),
         ("SwitchName=s1 Knots=n1\n", 1, "unknown key"),
     ],

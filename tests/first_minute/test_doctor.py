@@ -146,7 +146,7 @@ def test_a_key_that_others_read(doctor):
 @pytest.mark.parametrize(
     ("lines", "said"),
     [
-        ('auth_type = "slurm"\nslurm_key = "set.jwks"', "it has none"),
+        ('auth_type = "slurm"\nslurm_key = "set.jwks"', "contains no keys"),
         ('auth_alt_types = ["jwt"]\njwks = "set.jwks"', "it has no key for RS256"),
     ],
 )

@@ -32,7 +32,7 @@ def program(path: Path, text: str = "#!/bin/sh\n", mode: int = 0o755) -> Path:
 
 def test_the_programs_of_nodes_are_those_that_the_table_of_keys_says():
     programs = [key for key in CLUSTER_KEYS if key.kind in (PROGRAM, PROGRAMS)]
-    assert {key.name for key in programs if key.note.startswith("on FLURM's own nodes")} == OF_NODES - OF_SRUN
+    assert {key.name for key in programs if key.note.startswith("applies to compute nodes")} == OF_NODES - OF_SRUN
 
 
 def test_each_key_is_looked_at_where_it_is_run():

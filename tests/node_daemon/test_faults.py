@@ -95,7 +95,7 @@ def test_a_file_that_has_been_emptied_takes_no_daemon_its_controllers(stopped_cl
     cluster.config.write_text("")
     cluster.process.send_signal(signal.SIGHUP)
     deadline_s = time.monotonic() + PATIENCE_S
-    while "it is empty" not in (said := cluster.log.read_text()):
+    while "the file is empty" not in (said := cluster.log.read_text()):
         assert time.monotonic() < deadline_s, said
         time.sleep(0.02)
     cluster.launch(7, "true")

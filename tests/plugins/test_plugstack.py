@@ -42,7 +42,7 @@ def test_a_line_that_means_nothing_is_named_and_costs_no_other(tmp_path):
 
 @pytest.mark.parametrize(
     ("text", "words"),
-    [("include plugstack.conf\n", "includes itself"), ("r\0e\0", "UTF-8"), ("include .\n", "be read")],
+    [("include plugstack.conf\n", "includes itself"), ("r\0e\0", "UTF-8"), ("include .\n", "cannot read")],
 )
 def test_what_cannot_be_read_is_refused(tmp_path, text, words):
     with pytest.raises(ConfigError, match=words):

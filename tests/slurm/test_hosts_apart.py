@@ -90,7 +90,10 @@ def test_a_node_that_would_take_no_order_of_its_controller_does_not_start(box: S
 def test_a_user_is_told_of_a_slurm_conf_that_he_may_not_read(box: Sandbox) -> None:
     box.run("chmod 600 /etc/slurm/slurm.conf")
     done = box.run(f"{FLURM} sinfo", "alice")
-    assert (done.stderr, done.exit) == ("sinfo: fatal: /etc/slurm/slurm.conf: cannot read it: Permission denied\n", 1)
+    assert (done.stderr, done.exit) == (
+        "sinfo: fatal: /etc/slurm/slurm.conf: cannot read the file: Permission denied\n",
+        1,
+    )
 
 
 def test_client_config_says_that_it_is_not_the_sites(box: Sandbox) -> None:

@@ -151,4 +151,4 @@ def test_reconfigure_reads_a_file_created_after_the_start(machine):
     assert succeeded(run(machine, "srun printenv CONFIGURED", "root")) == "yes\n"
 
     succeeded(machine.run(f"rm {SYSTEM_FILE}"))
-    assert f"{SYSTEM_FILE}: cannot read it" in run(machine, "scontrol reconfigure", "root").stderr
+    assert f"{SYSTEM_FILE}: cannot read the file" in run(machine, "scontrol reconfigure", "root").stderr

@@ -107,7 +107,7 @@ ACTED_ON = (
         Key("TCPTimeout", U16, "tcp_timeout", sets="tcp_timeout", told=ALWAYS),
     ),
     *block(
-        State.ACTS, "on FLURM's own nodes, see flurmd.md; a real slurmd does so by its own file",
+        State.ACTS, "applies to compute nodes; see docs/administration/compute-nodes.md",
         Key("Epilog", PROGRAMS, "epilog", sets="epilog", told=NEVER, repeated=True),
         Key("HealthCheckInterval", U16, "health_check_interval", 0, sets="health_check_interval", told=NEVER),
         Key("HealthCheckNodeState", HEALTH_STATES, "health_check_node_state", "ANY", sets="health_check_node_state",
@@ -130,7 +130,7 @@ ACTED_ON = (
         Key("VSizeFactor", U16, "vsize_factor", 0, sets="vsize_factor"),
     ),
     *block(
-        State.ACTS, "FLURM's own commands do, see steps.md; Slurm's by their own file",
+        State.ACTS, "used by srun and salloc; see docs/user-guide/interactive-jobs.md",
         Key("InteractiveStepOptions", TEXT, "interactive_step_opts", "--interactive --preserve-env --pty $SHELL",
             sets="interactive_step_options"),
         Key("KillOnBadExit", U16, "kill_on_bad_exit", sets="kill_on_bad_exit", told=ALWAYS, same=("0",)),
@@ -142,12 +142,13 @@ ACTED_ON = (
         Key("WaitTime", U16, "wait_time", sets="wait_time", told=ALWAYS, same=("0",)),
     ),
     *block(
-        State.ACTS, "for SPANK plugins, on FLURM's own nodes and in its commands, see spank.md",
+        State.ACTS, "used only to find SPANK plugins; see docs/administration/spank.md",
         Key("PluginDir", TEXT, "plugindir", "/usr/lib/x86_64-linux-gnu/slurm-wlm", sets="plugin_dir"),
         Key("PlugStackConfig", TEXT, "plugstack", sets="plug_stack_config"),
     ),
     *block(
-        State.ACTS, "under the names slurmctld and slurmd, see migrating.md",
+        State.ACTS,
+        "applies when FLURM is started as slurmctld or slurmd; see docs/administration/migrating-from-slurm.md",
         Key("SlurmctldDebug", LEVEL, "slurmctld_debug", "info", sets="slurmctld_debug", told=NEVER),
         Key("SlurmctldLogFile", OPTIONAL, "slurmctld_logfile", sets="slurmctld_log_file", told=NEVER, restart=True),
         Key("SlurmctldPidFile", TEXT, "slurmctld_pidfile", "/run/slurmctld.pid", sets="slurmctld_pid_file", told=NEVER,
@@ -157,24 +158,24 @@ ACTED_ON = (
         Key("SlurmdPidFile", TEXT, "slurmd_pidfile", "/run/slurmd.pid", sets="slurmd_pid_file", told=NEVER),
     ),
     *block(
-        State.ACTS, "see operations.md, programs around jobs",
+        State.ACTS, "see docs/administration/prolog-and-epilog.md",
         Key("EpilogSlurmctld", PROGRAMS, "epilog_slurmctld", sets="epilog_slurmctld", told=NEVER, repeated=True),
         Key("MailDomain", OPTIONAL, "mail_domain", sets="mail_domain"),
         Key("MailProg", PROGRAM, "mail_prog", "/bin/mail", sets="mail_prog"),
         Key("PrologSlurmctld", PROGRAMS, "prolog_slurmctld", sets="prolog_slurmctld", told=NEVER, repeated=True),
     ),
     *block(
-        State.ACTS, "see hooks.md, an address that follows the leader",
+        State.ACTS, "used for a virtual IP address that moves to the leader after a failover",
         Key("SlurmctldAddr", TEXT, "slurmctld_addr", sets="slurmctld_addr", restart=True),
         Key("SlurmctldPrimaryOffProg", PROGRAM, "slurmctld_primary_off_prog", sets="primary_off_prog"),
         Key("SlurmctldPrimaryOnProg", PROGRAM, "slurmctld_primary_on_prog", sets="primary_on_prog"),
     ),
     *block(
-        State.ACTS, "for so long a controller remembers who is in which group; 0 counts as 600",
+        State.ACTS, "seconds for which a controller caches group membership; 0 is treated as 600",
         Key("GroupUpdateTime", U16, "group_time", 600, sets="group_update_time"),
     ),
     *block(
-        State.ACTS, "see power.md",
+        State.ACTS, "see docs/administration/power-saving.md",
         Key("ReconfigFlags", RECONFIG_FLAGS, "reconfig_flags", ""),
         Key("ResumeFailProgram", PROGRAM, "resume_fail_program", sets="resume_fail_program"),
         Key("ResumeProgram", PROGRAM, "resume_program", sets="resume_program"),
@@ -189,14 +190,14 @@ ACTED_ON = (
         Key("SuspendTimeout", U16, "suspend_timeout", 30, sets="suspend_timeout"),
     ),
     *block(
-        State.ACTS, "the controller's programs, see operations.md, and those of FLURM's own nodes, see flurmd.md",
+        State.ACTS, "applies to programs run by the controller and by flurmd",
         Key("EpilogTimeout", LIMIT, "epilog_timeout", 65534, sets="epilog_timeout", since="25.05"),
         Key("PrologEpilogTimeout", LIMIT, "prolog_epilog_timeout", 65534, sets="prolog_epilog_timeout"),
         Key("PrologTimeout", LIMIT, "prolog_timeout", 65534, sets="prolog_timeout", since="25.05"),
         Key("RebootProgram", PROGRAM, "reboot_program", sets="reboot_program", told=NEVER),
     ),
     *block(
-        State.ACTS, "see scheduling.md",
+        State.ACTS, "see docs/administration/scheduling.md",
         Key("FairShareDampeningFactor", U16, "fs_dampening_factor", 1, sets="fair_share_dampening_factor"),
         Key("PreemptExemptTime", EXACT_MINUTES, "preempt_exempt_time", 0, sets="preempt_exempt_s"),
         Key("PreemptMode", PREEMPT, "preempt_mode", sets="preempt_mode"),
@@ -223,7 +224,7 @@ ACTED_ON = (
         Key("ScronParameters", TEXT, "scron_params"),
     ),
     *block(
-        State.ACTS, "the plugins of hooks.md; any other is refused",
+        State.ACTS, "only the plugins listed in docs/administration/job-submit-plugins.md are accepted",
         Key("JobSubmitPlugins", TEXT, "job_submit_plugins", sets="job_submit_plugins"),
     ),
 )  # fmt: skip

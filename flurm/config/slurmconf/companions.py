@@ -10,8 +10,8 @@ import re
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, State
 from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO, Kind
 
-_SLURMD = "of the node daemon: real slurmd reads it from its own file"
-_NOT_FLURMD = "flurmd does not go by it; a real slurmd does"
+_SLURMD = "only Slurm's slurmd uses this setting; flurmd does not need it"
+_NOT_FLURMD = "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"
 
 
 def _amount(text: str) -> str:
@@ -58,11 +58,14 @@ CGROUP_CONF = Grammar(
     + _keys(State.DIFFERS, _NOT_FLURMD, text="AllowedKmemSpace MemorySwappiness MinKmemSpace")
     + _keys(State.DIFFERS, _NOT_FLURMD, ("no",), yes_no="ConstrainKmemSpace SignalChildrenProcesses")
     + _keys(
-        State.DIFFERS, "flurmd keeps jobs to their cores unless TaskPlugin is none", ("yes",), yes_no="ConstrainCores"
+        State.DIFFERS,
+        "flurmd always confines jobs to their allocated cores, unless TaskPlugin is task/none",
+        ("yes",),
+        yes_no="ConstrainCores",
     )
     + _keys(
         State.DIFFERS,
-        "flurmd has cgroup v2 wherever its unit delegates it, and else none: see resources.md",
+        "flurmd supports only cgroup v2; see docs/administration/resources.md",
         ("autodetect", "cgroup/v2"),
         text="CgroupPlugin",
     )
@@ -100,7 +103,7 @@ OCI_CONF = Grammar(
         *_keys(State.DIFFERS, _NOT_FLURMD, text="ContainerPath DisableCleanup DisableHooks MountSpoolDir RunTimeKill"),
         *_keys(
             State.DIFFERS,
-            "flurmd runs containers by RunTimeRun, and none without it",
+            "flurmd ignores this setting and requires RunTimeRun to start containers",
             text="RunTimeCreate RunTimeStart",
         ),
         *_keys(
@@ -119,7 +122,7 @@ BURST_BUFFER_CONF = Grammar(
     )
     + _keys(
         State.ACCEPTED,
-        "the script does the work, and names the pools",
+        "not needed: burst_buffer.lua performs all burst buffer operations and defines the pools",
         text="""
             CreateBuffer DefaultPool DestroyBuffer GetSysState GetSysStatus Granularity Pools StartStageIn
             StartStageOut StopStageIn StopStageOut
@@ -129,8 +132,8 @@ BURST_BUFFER_CONF = Grammar(
 
 COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF, BURST_BUFFER_CONF)
 UNREAD = {
-    "namespace.yaml": "flurmd knows namespace/tmpfs and job_container.conf alone",
-    "resources.yaml": "there are no hierarchical resources",
-    "topology.yaml": "switches and blocks come from topology.conf and TopologyPlugin alone",
+    "namespace.yaml": "flurmd supports only namespace/tmpfs, configured in job_container.conf",
+    "resources.yaml": "FLURM does not support hierarchical resources",
+    "topology.yaml": "FLURM reads the network topology only from topology.conf",
 }
 """Files by which Slurm goes and FLURM does not."""

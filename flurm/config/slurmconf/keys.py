@@ -31,9 +31,9 @@ class State(Enum):
 class Told(Enum):
     """Whether a slurm.conf that FLURM writes for clients has a key. One for node daemons has all that are given."""
 
-    IF_GIVEN = "if the site's file has it"
-    ALWAYS = "always, as it is in force"
-    NEVER = "never: of no use to a client, and some of it no business of his"
+    IF_GIVEN = "written for clients if the site's slurm.conf sets it"
+    ALWAYS = "always written for clients, with its effective value"
+    NEVER = "never written for clients, because it is unneeded or private"
 
 
 class Since(msgspec.Struct, frozen=True):

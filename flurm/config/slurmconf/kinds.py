@@ -46,7 +46,7 @@ def _number(bits: int) -> Kind:
     def text(value: object) -> str:
         return "UNLIMITED" if value is None else str(int(value))  # type: ignore[call-overload]
 
-    return Kind(f"u{bits}", whole_number(bits), whole_number(bits), text)
+    return Kind(f"{bits}-bit integer", whole_number(bits), whole_number(bits), text)
 
 
 def yes_or_no(text: str) -> bool:
@@ -151,12 +151,12 @@ def _controller(text: str) -> str:
 def _debug_flags(text: str) -> str:
     known = {each.lower() for each in f.DEBUG_FLAGS} | _OTHER_DEBUG_FLAGS
     if unknown := [word for word in v.strings(text) if word.lower() not in known]:
-        raise ValueError(f"expected debug flags, {unknown[0]} is none")
+        raise ValueError(f"unknown debug flag {unknown[0]}")
     return text
 
 
 _OTHER_DEBUG_FLAGS = {
-    "auditrpcs", "auditjobs", "audittls", "conmgr", "glob_silence", "namespace", "sack", "tls", "jobaccount", "reset",
+    "auditrpcs", "auditjobs", "audittls", "conmgr", "glob_silence", "namespace", "sack", "tls", "jobaccount", "period",
     "nodefeatures", "power", "powersave", "dbd_agent", "jobcomp", "metrics", "cputopology", "select_type", "steps",
     "db_archive", "db_assoc", "db_event", "db_job", "db_qos", "db_query", "db_reservation", "db_resource", "db_step",
     "db_tres", "db_usage", "db_wckey", "thread",
@@ -174,15 +174,16 @@ def _programs(text: str) -> tuple[str, ...]:
 def _no_tls(text: str) -> str:
     if text.lower() != "tls/none":
         raise ValueError(
-            "expected tls/none: FLURM does not encrypt what it says to Slurm's programs. Leave TLSType out of every "
-            "slurm.conf of the cluster, and put a network that is not its own into a tunnel"
+            "expected tls/none: FLURM does not support TLS for the Slurm protocol. Remove TLSType from every "
+            "slurm.conf of the cluster, and use an encrypted tunnel on untrusted networks"
         )
     return text
 
 
 def _no_power_action(_: str) -> str:
     raise ValueError(
-        "FLURM has no named power actions: give the programs themselves to ResumeProgram, SuspendProgram and their kin"
+        "FLURM does not support named power actions; set ResumeProgram, SuspendProgram and the related keys to "
+        "program paths"
     )
 
 
@@ -233,29 +234,29 @@ def _plugin(folder: str, *names: str) -> Kind:
 _SCHEDULERS = {"sched/backfill": "flurm_sched_backfill", "sched/builtin": "flurm_sched_fifo"}
 _CREDENTIALS = v.one_of("cred/munge", "cred/none", "cred/slurm", "auth/slurm")
 
-TEXT = Kind("text", str)
+TEXT = Kind("string", str)
 NAME = Kind("name", lowered, lowered)
 U16, U32, U64 = _number(16), _number(32), _number(64)
 NAMES = Kind("names", v.strings)
 YES_NO = Kind("yes/no", yes_or_no, lambda text: int(yes_or_no(text)))
-LEVEL = Kind("level", _level, _chosen(f.LEVELS))
+LEVEL = Kind("log level", _level, _chosen(f.LEVELS))
 MINUTES = Kind("minutes", v.minutes, _span_wire(60, 0), _minutes_text)
 EXACT_MINUTES = Kind("minutes[:seconds]", v.exact_minutes, lambda text: v.exact_minutes(text) or 0, _exact_text)
 SECONDS = Kind("seconds", v.seconds, _span_wire(1, f.INFINITE))
 LIMIT = Kind("seconds, or unlimited", _limit, whole_number(16))
-SILENCE = Kind("u16", _silence_ms, whole_number(16), lambda ms: str(min(-(-ms // 1000), f.NO_VAL16)))
-OPTIONAL = Kind("text", _program)
+SILENCE = Kind("seconds", _silence_ms, whole_number(16), lambda ms: str(min(-(-ms // 1000), f.NO_VAL16)))
+OPTIONAL = Kind("string", _program)
 PROGRAM = Kind("program", _program)
 PROGRAMS = Kind("programs", _programs)
-CONTROLLER = Kind("controller", _controller)
-PORTS = Kind("ports", _first_port, _first_port)
+CONTROLLER = Kind("name or name(address)", _controller)
+PORTS = Kind("port or port range", _first_port, _first_port)
 AUTH_PLUGIN = _plugin("auth", "munge", "none", "slurm")
 AUTH_PLUGINS = Kind(
     "auth plugins", v.auth_alt_types, text=lambda value: ",".join(f"auth/{each}" for each in value) or None
 )
-CREDENTIALS = Kind("credentials", lambda text: str(_CREDENTIALS(text)).partition("/")[2], text=lambda value: None)
+CREDENTIALS = Kind("cred plugin", lambda text: str(_CREDENTIALS(text)).partition("/")[2], text=lambda value: None)
 SCHEDULER = Kind(
-    "scheduler",
+    "sched plugin",
     lambda text: _SCHEDULERS[str(v.one_of(*_SCHEDULERS)(text))],
     text=lambda plugin: "sched/builtin" if plugin == "flurm_sched_fifo" else "sched/backfill",
 )
@@ -264,32 +265,32 @@ PREEMPT_PLUGIN = _word("preempt plugin", *v.PREEMPT_TYPES)
 NODE_STATE = _word("node state", "UNKNOWN", "CLOUD", "DOWN", "DRAIN", "EXTERNAL", "FAIL", "FAILING", "FUTURE", "IDLE")
 PARTITION_STATE = _word("partition state", "UP", "DOWN", "DRAIN", "INACTIVE")
 PART_LIMITS = Kind(
-    "part limits", v.enforce_part_limits, lambda text: {"NO": 0, "ALL": 1, "ANY": 2}[v.enforce_part_limits(text)]
+    "ALL, ANY or NO", v.enforce_part_limits, lambda text: {"NO": 0, "ALL": 1, "ANY": 2}[v.enforce_part_limits(text)]
 )
-WEIGHTS = Kind("weights", _weights)
+WEIGHTS = Kind("TRES weights", _weights)
 TLS = Kind("tls/none", _no_tls)
-POWER_ACTION = Kind("refused", _no_power_action)
+POWER_ACTION = Kind("string", _no_power_action)
 EXIT_CODES = Kind("exit codes", _exit_codes, text=lambda codes: ",".join(map(str, codes)) or None)
-SHARING = Kind("sharing", v.over_subscribe)
-RESET = Kind("reset", v.one_of(*f.RESET.words), _chosen(f.RESET))
+SHARING = Kind("NO, YES[:n], FORCE[:n] or EXCLUSIVE", v.over_subscribe)
+RESET = Kind("period", v.one_of(*f.RESET.words), _chosen(f.RESET))
 LOG_FORMAT = Kind("log format", str, _chosen(f.LOG_FORMATS))
-RLIMITS = Kind("rlimits", _flags("", f.Bits(dict.fromkeys(v.RLIMITS, 0))).parse)
-ENFORCE = _flags("enforce", f.ENFORCE_BITS, "all", "0", "1", "2", "associations", "accounts", "qos")
+RLIMITS = Kind("resource limits", _flags("", f.Bits(dict.fromkeys(v.RLIMITS, 0))).parse)
+ENFORCE = _flags("options", f.ENFORCE_BITS, "all", "0", "1", "2", "associations", "accounts", "qos")
 SELECT = _flags(
-    "select", f.SELECT_BITS, "LL_SHARED_GRES", "ENFORCE_BINDING_GRES", "ONE_TASK_PER_SHARING_GRES",
+    "options", f.SELECT_BITS, "LL_SHARED_GRES", "ENFORCE_BINDING_GRES", "ONE_TASK_PER_SHARING_GRES",
     "MULTIPLE_SHARING_GRES_PJ", "CR_ENFORCE_BINDING_GRES", "OTHER_CONS_TRES",
 )  # fmt: skip
-PREEMPT = _flags("preempt", f.PREEMPT_BITS, "checkpoint", "priority")
+PREEMPT = _flags("preemption modes", f.PREEMPT_BITS, "checkpoint", "priority")
 DEBUG = Kind("debug flags", _debug_flags, _bits(f.Bits(f.DEBUG_FLAGS)))
 _PROLOG = _flags("", f.PROLOG_BITS)
 PROLOG_FLAGS = Kind("prolog flags", lambda text: lower_words(str(_PROLOG.parse(text))), _PROLOG.wire)
-WORDS = Kind("words", lower_words)
-PRIVATE_DATA = _words("private data", f.PRIVATE_BITS)
-MCS_PLUGIN = Kind("text", _mcs_plugin)
+WORDS = Kind("options", lower_words)
+PRIVATE_DATA = _words("options", f.PRIVATE_BITS)
+MCS_PLUGIN = Kind("mcs plugin", _mcs_plugin)
 HEALTH_STATES = _words("node states", f.HEALTH_BITS)
-RECONFIG_FLAGS = _words("words", f.RECONFIG_BITS)
-TASK_OPTIONS = _words("words", f.TASK_BITS)
-PRIORITY_FLAGS = Kind("words", str, lambda text: _priority_flags(text))
+RECONFIG_FLAGS = _words("options", f.RECONFIG_BITS)
+TASK_OPTIONS = _words("options", f.TASK_BITS)
+PRIORITY_FLAGS = Kind("options", str, lambda text: _priority_flags(text))
 
 
 def _priority_flags(text: str) -> int:

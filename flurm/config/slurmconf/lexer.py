@@ -75,7 +75,7 @@ class Lexer:
 
     def _file(self, path: str, parents: tuple[str, ...], said_by: Line | None) -> Iterator[Line]:
         if path in parents or len(parents) >= MAX_INCLUDE_DEPTH:
-            self._fault(said_by, path, f"includes itself or too deeply: {path}")
+            self._fault(said_by, path, f"{path} includes itself, or includes are nested too deeply")
             return
         try:
             text = self.files.read(path)

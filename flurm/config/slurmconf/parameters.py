@@ -52,16 +52,16 @@ SECONDS = Kind("seconds", v.integer(0, 999_999_999))
 COUNT = Kind("number", v.integer(0, 0xFFFFFFFF))
 LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
-_POSITIVE = Kind("number from 1", v.integer(1, 0xFFFFFFFF))
+_POSITIVE = Kind("positive integer", v.integer(1, 0xFFFFFFFF))
 _LOG_INTERVAL = Kind("seconds, or -1", v.integer(-1, 999_999_999))
 _PERCENT = Kind("percent", _percent)
 _SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, MAX_SCRIPT_BYTES))
 _LINE_SIZE = Kind("bytes, up to 1 MiB", v.integer(1, 1 << 20))
 
-_NETWORK = "FLURM listens and connects in its own way"
-_BINDS = "where a daemon listens is settled at its start"
-_IN_ORDER = "jobs always give way in strict order"
-_AS_ALLOC = "FLURM's own nodes take it for Alloc"
+_NETWORK = "FLURM's networking does not use this option"
+_BINDS = "a daemon changes its listening addresses only when it restarts"
+_IN_ORDER = "not needed: FLURM always preempts jobs in strict order"
+_AS_ALLOC = "flurmd treats this flag as PrologFlags=Alloc"
 
 
 def _as_word(word: str) -> Kind:
@@ -76,15 +76,17 @@ def _all(key: str, names: str, state: State = State.ACTS, note: str = "") -> tup
 
 PARAMETERS = (
     *_all("AccountingStorageEnforce", "all associations limits nojobs nosteps qos safe wckeys"),
-    *_all("AccountingStorageEnforce", "none", State.ACCEPTED, "the default"),
+    *_all("AccountingStorageEnforce", "none", State.ACCEPTED, "this is already the default"),
     *_all("AccountingStoreFlags", "job_comment job_env job_extra job_script"),
     Parameter("AuthAltParameters", "disable_token_creation", FLAG, "disable_token_creation"),
     Parameter("AuthAltParameters", "jwks", TEXT, "jwks"),
     Parameter("AuthAltParameters", "jwt_key", TEXT, "jwt_key"),
-    Parameter("AuthAltParameters", "max_token_lifespan", LIFESPAN, "max_token_lifespan", "no limit holds"),
+    Parameter("AuthAltParameters", "max_token_lifespan", LIFESPAN, "max_token_lifespan",
+        "token lifetime is not limited"),
     Parameter("AuthAltParameters", "userclaimfield", TEXT, "jwt_user_claim"),
-    Parameter("AuthInfo", "cred_expire", SECONDS, "cred_expire", "120 hold", State.DIFFERS,
-              "it is the wait after a requeue alone; a step's credential lasts five minutes"),
+    Parameter("AuthInfo", "cred_expire", SECONDS, "cred_expire", "the default of 120 seconds is used", State.DIFFERS,
+              "sets only the delay before a requeued job can restart; step credentials always expire after five "
+              "minutes"),
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
     Parameter("AuthInfo", "ttl", TTL, "munge_ttl"),
     Parameter("AuthInfo", "use_client_ids", FLAG, "use_client_ids"),
@@ -97,48 +99,56 @@ PARAMETERS = (
     Parameter("DependencyParameters", "disable_remote_singleton", FLAG, "disable_remote_singleton"),
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
     Parameter("JobAcctGatherParams", "OverMemoryKill", FLAG, "over_memory_kill"),
-    *_all("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill", State.ACCEPTED, "so it is anyway"),
-    *_all("JobAcctGatherParams", "NoShared UsePss no_file_cache", State.DIFFERS, "flurmd measures in its own way"),
+    *_all("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill", State.ACCEPTED,
+        "not needed: this is already FLURM's default behavior"),
+    *_all("JobAcctGatherParams", "NoShared UsePss no_file_cache", State.DIFFERS,
+        "this option does not change how flurmd measures memory usage"),
     *_all("LaunchParameters", "use_interactive_step"),
     Parameter("LaunchParameters", "disable_send_gids", FLAG, "disable_send_gids"),
     Parameter("LaunchParameters", "test_exec", FLAG, "test_exec"),
     Parameter("LaunchParameters", "enable_nss_slurm", FLAG, "enable_nss_slurm", state=State.DIFFERS,
-              note="a real slurmd answers nss_slurm, flurmd does not"),
-    Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "1 holds"),
+              note="nss_slurm lookups work with Slurm's slurmd, but not with flurmd"),
+    Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "the default of 1 is used"),
     *(Parameter("PreemptParameters", name, FLAG, f"preempt_{name}")
       for name in ("send_user_signal", "youngest_first")),
     *_all("PreemptParameters", "strict_order", State.ACCEPTED, _IN_ORDER),
     *_all("SchedulerParameters", "preempt_strict_order", State.ACCEPTED, _IN_ORDER),
     *_all("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
-    *_all("PrivateData", "cloud", State.ACCEPTED, "nodes that are powered down are always shown"),
+    *_all("PrivateData", "cloud", State.ACCEPTED, "not needed: FLURM always shows powered-down nodes"),
     *_all("PrologFlags", "Alloc Contain DeferBatch NoHold Serial X11"),
     *_all("PrologFlags", "ForceRequeueOnFail RunInJob", State.DIFFERS, _AS_ALLOC),
-    *_all("ReconfigFlags", "KeepNodeStateFuture", State.ACCEPTED, "FLURM has the like built in"),
+    *_all("ReconfigFlags", "KeepNodeStateFuture", State.ACCEPTED,
+        "not needed: FLURM has built-in behavior for this setting"),
     Parameter("ReconfigFlags", "KeepPartInfo", FLAG, "keep_part_info"),
     Parameter("ReconfigFlags", "KeepPartState", FLAG, "keep_part_state"),
     Parameter("ReconfigFlags", "KeepPowerSaveSettings", FLAG, "keep_power_save_settings"),
     *(Parameter("SchedulerParameters", name, FLAG, name)
       for name in ("allow_zero_lic", "assoc_limit_stop", "disable_job_shrink", "ignore_constraint_validation",
                    "ignore_prefer_validation", "preempt_youngest_first")),
-    *(Parameter("SchedulerParameters", name, COUNT, name, "the default holds") for name in (
+    *(Parameter("SchedulerParameters", name, COUNT, name, "the default is used") for name in (
         "bb_array_stage_cnt",
         "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
         "bf_min_prio_reserve", "bf_window", "preempt_reorder_count", "sched_max_job_start")),
     *_all("SchedulerParameters", "batch_sched_delay bf_continue bf_interval bf_max_time bf_resolution "
           "bf_yield_interval bf_yield_sleep default_queue_depth defer defer_batch max_rpc_cnt max_sched_time "
           "partition_job_depth sched_interval sched_min_interval", State.ACCEPTED,
-          "a pass over the whole queue follows every change, and locks nothing"),
+          "not needed: the scheduler evaluates the whole queue after every change, without blocking requests"),
     *_all("SchedulerParameters", "salloc_wait_nodes", State.ACCEPTED,
-          "Slurm's salloc goes by it, and FLURM's always waits"),
+          "applies only to Slurm's salloc; FLURM's salloc always waits until the nodes are ready"),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),
-    *_all("SchedulerParameters", "kill_invalid_depend", State.DIFFERS, "it belongs into DependencyParameters"),
-    Parameter("SchedulerParameters", "max_array_tasks", COUNT, "max_array_tasks", "MaxArraySize holds"),
-    Parameter("SchedulerParameters", "max_script_size", _SCRIPT_SIZE, "max_script_size", "4 MiB hold"),
-    Parameter("SchedulerParameters", "max_submit_line_size", _LINE_SIZE, "max_submit_line_size", "1 MiB holds"),
-    Parameter("SchedulerParameters", "max_switch_wait", SECONDS, "max_switch_wait", "300 hold"),
+    *_all("SchedulerParameters", "kill_invalid_depend", State.DIFFERS,
+        "this option is ignored here; move it to DependencyParameters"),
+    Parameter("SchedulerParameters", "max_array_tasks", COUNT, "max_array_tasks", "MaxArraySize is used instead"),
+    Parameter("SchedulerParameters", "max_script_size", _SCRIPT_SIZE, "max_script_size",
+        "the default of 4 MiB is used"),
+    Parameter("SchedulerParameters", "max_submit_line_size", _LINE_SIZE, "max_submit_line_size",
+        "the default of 1 MiB is used"),
+    Parameter("SchedulerParameters", "max_switch_wait", SECONDS, "max_switch_wait",
+        "the default of 300 seconds is used"),
     Parameter("SchedulerParameters", "no_env_cache", FLAG, "no_env_cache"),
     Parameter("SchedulerParameters", "nohold_on_prolog_fail", FLAG, "nohold_on_prolog_fail"),
-    Parameter("SchedulerParameters", "requeue_delay", SECONDS, "requeue_delay", "cred_expire holds"),
+    Parameter("SchedulerParameters", "requeue_delay", SECONDS, "requeue_delay",
+        "the value of cred_expire is used instead"),
     Parameter("SchedulerParameters", "requeue_on_resume_failure", FLAG, "requeue_on_resume_failure"),
     Parameter("SchedulerParameters", "requeue_setup_env_fail", FLAG, "requeue_setup_env_fail"),
     Parameter("ScronParameters", "enable", FLAG, "scron_enable"),
@@ -146,10 +156,11 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "allow_user_triggers", FLAG, "allow_user_triggers"),
     *(Parameter("SlurmctldParameters", name, FLAG, name)
       for name in ("cloud_dns", "cloud_reg_addrs", "disable_triggers", "idle_on_node_suspend", "user_resv_delete")),
-    Parameter("SlurmctldParameters", "max_powered_nodes", COUNT, "max_powered_nodes", "any number may be"),
-    Parameter("SlurmctldParameters", "node_reg_mem_percent", _PERCENT, "node_reg_mem_percent", "the default holds"),
+    Parameter("SlurmctldParameters", "max_powered_nodes", COUNT, "max_powered_nodes",
+        "the number of powered-up nodes is not limited"),
+    Parameter("SlurmctldParameters", "node_reg_mem_percent", _PERCENT, "node_reg_mem_percent", "the default is used"),
     *_all("SlurmctldParameters", "power_save_interval power_save_min_interval", State.ACCEPTED,
-          "nodes are looked at every second"),
+          "not needed: FLURM checks the power state of nodes every second"),
     Parameter("SlurmctldParameters", "enable_configless", FLAG, "enable_configless"),
     Parameter("SlurmctldParameters", "enable_stepmgr", FLAG, "enable_stepmgr"),
     Parameter("SlurmctldParameters", "preempt_send_user_signal", FLAG, "preempt_send_user_signal"),
@@ -165,7 +176,7 @@ PARAMETERS = (
       for way in ("Cores", "None", "Sockets", "Threads")),
     Parameter("TaskPluginParam", "Verbose", FLAG, "tells_task_binding"),
     *_all("TaskPluginParam", "Autobind SlurmdOffSpec SlurmdSpecOverride", State.DIFFERS,
-          "flurmd does not go by it; a real slurmd does"),
+          "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"),
 )  # fmt: skip
 KEYS = frozenset(each.key for each in PARAMETERS)
 """The keys whose words are looked at."""
@@ -211,4 +222,4 @@ def verdict(key: str, word: str, row: Parameter | None) -> tuple[State, str]:
         return row.state, row.note
     name, known = word.partition("=")[0], [each.name for each in PARAMETERS if each.key == key]
     hint = None if name.strip().lower() in _OF_SLURM_ALONE else nearest(name, known)
-    return State.DIFFERS, "FLURM does not act on it" + (f"; did you mean {hint}?" if hint else "")
+    return State.DIFFERS, "FLURM ignores this option" + (f"; did you mean {hint}?" if hint else "")

@@ -118,7 +118,7 @@ class _Reader:
             if name.lower() == self.grammar.leader.lower() and self.grammar.record(extra) is None:
                 self._setting(extra, extra_value, line)
                 continue
-            expected = f"expected on a line of its own, {name} stands before it"
+            expected = f"this key must be on its own line, but it follows {name}"
             fault = ConfigError(expected, file=line.file, line=line.number, key=extra, value=extra_value)
             self.found.faults.append(fault)
 
@@ -136,7 +136,9 @@ class _Reader:
         before = self._seen.get(key.name)
         if before is not None and not key.repeated:
             where = f"{setting.file}:{setting.line}"
-            self.found.warnings.append(f"{where}: {key.name} is there twice, this one counts")
+            self.found.warnings.append(
+                f"{where}: {key.name} is set more than once; this line overrides the earlier value"
+            )
         self._seen[key.name] = setting
         self.found.settings.append(msgspec.structs.replace(setting, value=key.in_full(setting.value)))
 
@@ -150,7 +152,9 @@ class _Reader:
             elif self._is_good(setting := Setting(key.name, value, name.file, name.line), key):
                 if key.name in values:
                     where = f"{name.file}:{name.line}"
-                    self.found.warnings.append(f"{where}: {key.name} is there twice, the last one counts")
+                    self.found.warnings.append(
+                        f"{where}: {key.name} is set more than once on this line; the last value is used"
+                    )
                 values[key.name] = setting
         if kind.has_defaults and name.value.upper() == "DEFAULT":
             self.found.defaults[kind.name] |= values
@@ -185,7 +189,7 @@ class _Reader:
                 word = rest.split(maxsplit=1)[0]
                 expected = f"expected Key=Value, found {word!r}"
                 if word.endswith("=") and len(word) > 1:
-                    expected = f"expected a value behind {word}"
+                    expected = f"expected a value after {word}"
                 self.found.faults.append(ConfigError(expected, file=line.file, line=line.number))
                 return
             yield found[1], found[3] if found[3] is not None else found[4]

@@ -23,7 +23,7 @@ from flurm.config.slurmconf.kinds import (
 ALWAYS = Told.ALWAYS
 _acts = partial(Key, state=State.ACTS)
 _differs = partial(Key, state=State.DIFFERS)
-_told = partial(Key, state=State.ACCEPTED, note="told to nodes and clients, no rule of the controller's")
+_told = partial(Key, state=State.ACCEPTED, note="passed on to nodes and clients, but does not affect scheduling")
 
 NODE_NAME = RecordKind("NodeName", (
     _acts("NodeHostname", TEXT, sets="hostname"),
@@ -51,7 +51,7 @@ NODE_NAME = RecordKind("NodeName", (
     _acts("CpuBind", TEXT, sets="cpu_bind"),
     _told("TRESWeights", TEXT, sets="tres_weights"),
     _differs("RestrictedCoresPerGPU", U16, sets="restricted_cores_per_gpu", since="23.11",
-             note="jobs without GPUs may get every core"),
+             note="FLURM does not reserve cores for GPU jobs, so jobs without GPUs can use every core"),
 ), has_defaults=True)  # fmt: skip
 
 PARTITION_NAME = RecordKind("PartitionName", (
@@ -93,14 +93,20 @@ PARTITION_NAME = RecordKind("PartitionName", (
     _acts("CpuBind", TEXT, sets="cpu_bind"),
     _acts("DefCpuPerGPU", TEXT, sets="def_cpu_per_gpu"),
     _acts("DefMemPerGPU", TEXT, sets="def_mem_per_gpu"),
-    _differs("ExclusiveTopo", YES_NO, sets="exclusive_topo", since="23.11", note="jobs may share a switch or block"),
+    _differs("ExclusiveTopo", YES_NO, sets="exclusive_topo", since="23.11", note=(
+        "FLURM ignores this setting, so jobs may share a switch or block"
+    )),
     _acts("MaxCPUsPerSocket", TEXT, sets="max_cpus_per_socket", since="23.11"),
     _acts("PowerDownOnIdle", YES_NO, sets="power_down_on_idle", since="23.11"),
     _acts("ResumeTimeout", U16, sets="resume_timeout"),
-    _differs("SelectTypeParameters", TEXT, sets="select_type_parameters", note="those of the cluster hold"),
+    _differs("SelectTypeParameters", TEXT, sets="select_type_parameters", note=(
+        "the cluster-wide SelectTypeParameters apply to all partitions"
+    )),
     _acts("SuspendTime", TEXT, sets="suspend_time"),
     _acts("SuspendTimeout", U16, sets="suspend_timeout"),
-    _differs("Topology", TEXT, sets="topology", since="25.05", note="that of topology.conf holds"),
+    _differs("Topology", TEXT, sets="topology", since="25.05", note=(
+        "the topology in topology.conf applies to all partitions"
+    )),
 ), has_defaults=True)  # fmt: skip
 
 NODE_SET = RecordKind("NodeSet", (

@@ -34,7 +34,7 @@ def findings(conf: Parsed, beside: Mapping[Grammar, Parsed]) -> list[Finding]:
     each key and each word once."""
     every = [each for grammar, file in {SLURM_CONF: conf, **beside}.items() for each in findings_in(file, grammar)]
     unread = ((Path(conf.path).with_name(name), note) for name, note in UNREAD.items())
-    every += [Finding(str(path), "not read", "", 1, State.DIFFERS, note) for path, note in unread if path.is_file()]
+    every += [Finding(str(path), "file ignored", "", 1, State.DIFFERS, note) for path, note in unread if path.is_file()]
     return sorted(every, key=lambda each: each.state is State.ACCEPTED)
 
 

@@ -1,0 +1,109 @@
+"""Generator of the flurm.toml reference page."""
+
+import inspect
+import json
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from flurm.config import settings, values
+from flurm.config.records import Config, NodeConfig, PartitionConfig, SlurmdConfig
+from flurm.config.reference.markdown import descriptions, render_page, render_table
+from flurm.config.slurmconf import SLURM_CONF, Key, State
+from flurm.config.slurmconf.parameters import PARAMETERS
+
+PAGE = "flurm-toml.md"
+
+
+class Section(NamedTuple):
+    """A table of flurm.toml: a record with its defaults, its keys, and the corresponding slurm.conf keys."""
+
+    defaults: object
+    keys: tuple[settings.Key, ...]
+    slurm_keys: tuple[Key, ...]
+
+
+SECTIONS = {
+    "flurm": Section(Config(), settings.CLUSTER, SLURM_CONF.keys),
+    "partitions": Section(PartitionConfig(name=""), settings.PARTITION, SLURM_CONF.records["PartitionName"].keys),
+    "nodes": Section(NodeConfig(name=""), settings.NODE, SLURM_CONF.records["NodeName"].keys),
+    "slurmd": Section(SlurmdConfig(), settings.SLURMD, ()),
+}
+_COLUMNS = ("Key", "Type", "Default", "In slurm.conf", "Restart", "Description")
+_TYPES = {
+    "ages": "table",
+    "any_text": "string",
+    "auth_alt_types": "list",
+    "database_url": "URL",
+    "enforce_part_limits": "`ALL`, `ANY`, `NO`",
+    "flag": "boolean",
+    "fraction": "number from 0 to less than 1",
+    "gres": "string, list or table",
+    "host_patterns": "list",
+    "http_url": "URL",
+    "job_submit_plugins": "list of " + ", ".join(f"`{each}`" for each in values.JOB_SUBMIT_PLUGINS),
+    "licenses": "string",
+    "limited_names": "list or `ALL`",
+    "memory_mib": "size",
+    "memory_or_unlimited": "size or `unlimited`",
+    "minutes": "minutes",
+    "name": "name",
+    "over_subscribe": "`NO`, `YES[:n]`, `FORCE[:n]`, `EXCLUSIVE`",
+    "over_time_limit": "minutes",
+    "pair": "`[min, max]`",
+    "port": "port",
+    "preempt_type": ", ".join(f"`{each}`" for each in values.PREEMPT_TYPES),
+    "seconds": "seconds",
+    "seconds_or_never": "seconds",
+    "strings": "list",
+    "text": "string",
+    "weights": "string",
+}
+"""The documented type of each parser function, by function name."""
+
+
+def render() -> str:
+    """Return the page as Markdown."""
+    return render_page(PAGE, {name: render_table(_COLUMNS, _rows(name)) for name in SECTIONS})
+
+
+def describe_type(parser: values.Parser) -> str:
+    """Return the type that a parser accepts, including the bounds or choices that it was created with."""
+    name = parser.__qualname__.partition(".")[0]
+    arguments = inspect.getclosurevars(parser).nonlocals
+    if name in ("integer", "integer_or_unlimited"):
+        low, high = arguments["low"], arguments["high"]
+        bounds = f"integer, {low} to {high}" if high < 1 << 31 else f"integer from {low}" if low else "integer"
+        return bounds if name == "integer" else f"{bounds} or `unlimited`"
+    if name in ("one_of", "words_of"):
+        choices = ", ".join(f"`{each}`" for each in arguments["words"])
+        return choices if name == "one_of" else f"list of {choices}"
+    return _TYPES[name]
+
+
+def _rows(section_name: str) -> Iterator[list[str]]:
+    section = SECTIONS[section_name]
+    keys = {key.name: key for key in section.keys}
+    for name, description in descriptions(section_name).items():
+        # The loader reads a few keys itself, such as `controllers`. They have no row, so their type is described.
+        setting = keys[name].target if name in keys else name
+        yield [
+            f"`{name}`",
+            description.type or describe_type(keys[name].parse),
+            description.default or _format_default(getattr(section.defaults, setting, None)),
+            _slurm_name(section, setting),
+            "yes" if section_name == "flurm" and setting in settings.RESTART_KEYS else "",
+            description.text,
+        ]
+
+
+def _format_default(value: object) -> str:
+    return "none" if value in (None, "", (), {}) else f"`{json.dumps(value)}`"
+
+
+def _slurm_name(section: Section, setting: str) -> str:
+    if keys := [key for key in section.slurm_keys if key.sets == setting]:
+        # Prefer SlurmctldHost, which may be repeated, to its obsolete aliases.
+        key = max(keys, key=lambda each: each.repeated)
+        return key.name + (" (differs)" if key.state is State.DIFFERS else "")
+    options = PARAMETERS if section.keys is settings.CLUSTER else ()
+    return ", ".join(f"{each.key}={each.name}" for each in options if each.sets == setting)
