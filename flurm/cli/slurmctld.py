@@ -2,7 +2,7 @@
 
 It reads slurm.conf where slurmctld does, becomes SlurmUser once it has the keys and its sockets, returns to the caller
 when it serves, and answers to the signals that slurmctld answers to. What Slurm's -R, -r and -i choose between does not
-arise here: all state is recovered, or the start is refused. See docs/migrating.md.
+arise here: all state is recovered, or the start is refused. See docs/administration/migrating-from-slurm.md.
 """
 
 from __future__ import annotations

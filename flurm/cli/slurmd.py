@@ -1,7 +1,7 @@
 """`flurm slurmd`: the node daemon, started, told and ended as slurmd is.
 
 It reads slurm.conf where slurmd does, or has a controller send it (`--conf-server`), finds its node in it by the name
-of this host or by -N, and returns to the caller when it serves. See docs/migrating.md.
+of this host or by -N, and returns to the caller when it serves. See docs/administration/migrating-from-slurm.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The configuration as one frozen value, and the records inside it.
 
 An attribute has the name of its key in flurm.toml, so that one word serves the file, the code and the messages.
-docs/configuration.md lists every key with its unit and default.
+docs/reference/flurm-toml.md lists every key with its unit and default.
 """
 
 import msgspec

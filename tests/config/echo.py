@@ -160,7 +160,7 @@ KNOWN = {
                        ("nodes", "select_nodeinfo")},
     "24.11": _NEVER | {("config", "mpi_conf")},
 }  # fmt: skip
-"""Fields that differ in any file, release -> (kind, field); docs/slurm-conf.md says why."""
+"""Fields that differ in any file, release -> (kind, field); docs/reference/slurm-conf.md says why."""
 
 _FILES = {
     ("flags", "config", "cpu_freq_def"), ("flags", "config", "cpu_freq_govs"),

@@ -77,7 +77,7 @@ KNOWN = {
     ),
     "parameters of mpi/pmix are slurmd's and srun's": (r"^- (PMIx|MPI Plugins Configuration)",),
 }  # fmt: skip
-"""Why lines differ in any file, with patterns of them; docs/slurm-conf.md says the same."""
+"""Why lines differ in any file, with patterns of them; docs/reference/slurm-conf.md says the same."""
 KNOWN_OF_FILES: dict[str, dict[str, tuple[str, ...]]] = {
     "cloud": {"every release is shown the flags of all": ("ReconfigFlags",)},
     "flags": {"jobs cannot ask for frequencies": ("CpuFreq",)},

@@ -1,4 +1,4 @@
-"""A site with a backup controller migrates: docs/migrating.md, what it says of several SlurmctldHost lines."""
+"""Migration of a site with a backup controller, as in docs/administration/migrating-from-slurm.md."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ def need(release):
 
 
 def bound(cluster, release):
-    """What tasks say, but for the label and the host name of the line about a binding (see docs/flurmd.md)."""
+    """What tasks say, but for the label and the host name of the line about a binding."""
     wishes = WISHES + ALSO.get(release, ())
     look = "sh -c 'grep Cpus_allowed_list /proc/self/status; head -n1 /proc/self/numa_maps | cut -d\" \" -f2'"
     with cluster:

@@ -18,7 +18,7 @@ IN_THE_NODES_WORDS = (
     "attended-a_step_whose_time_is_up",
     "interactive-the_shell_is_on_the_first_node_and_takes_nothing",
 )
-"""These show what slurmd 26.05 words otherwise than its elders, and than flurmd (docs/flurmd.md)."""
+"""These show what slurmd 26.05 words otherwise than its elders, and than flurmd."""
 ON_EVERY_SLURMD = ("stepmgr-steps_run_as_ever", "attended-in_a_terminal", "step_parts-run_as_one")
 """Here slurmd does much by itself, and not the same in each release."""
 OF_STEPS = [story for story in stories() if len(story.nodes) > 1]

@@ -1,8 +1,8 @@
 """Every key of slurm.conf but those inside records, releases 22.05 to 26.05, a row each (see keys.py).
 
 Keys stand in blocks: here those that FLURM acts on, in other_keys.py those that it does not. Each block says why. A key
-outside the tables is refused: a misspelt limit that is silently ignored is worse than a refusal. docs/slurm-conf.md is
-made from this.
+outside the tables is refused: a misspelt limit that is silently ignored is worse than a refusal.
+docs/reference/slurm-conf.md is generated from these tables.
 """
 
 from flurm.config.slurmconf.keys import Key, State, Told, block, was

@@ -1,7 +1,7 @@
 """What a row of the tables says of a key, and what a grammar is: the keys of a file, and the records that lines open.
 
 A key has one row, and everything else is derived from it: how its text is read, what `scontrol show config` is sent,
-what a slurm.conf for clients says, what `flurm check-config` and docs/slurm-conf.md tell. The rows are in
+what a slurm.conf for clients says, what `flurm check-config` and docs/reference/slurm-conf.md tell. The rows are in
 cluster_keys.py and other_keys.py (slurm.conf, but for records), record_keys.py (its records), parameters.py (words
 inside the value of a key) and companions.py (gres.conf, topology.conf ...).
 """
