@@ -17,7 +17,7 @@ To change what `apply` does:
 5. a version may be taken out, with its rules, when no cluster is supposed to come from it any more: `VERSIONS` then
    begins with a later one, and older clusters are refused.
 
-Controllers of the first release never run beside later ones (docs/upgrading.md), but their logs are read as version 1.
+Controllers of the first release never run beside later ones, but their logs are read as version 1.
 `flurm.core.first_release` converts their format, and `tests/upgrade/test_replay.py` compares the results.
 
 What does not touch `apply` (the scheduler, the wire, everything in actors) needs no version: there the leader decides.

@@ -156,7 +156,7 @@ def describe(me: Member, joining: Joining) -> str:
     return (
         f"its storage is new or was lost, and it is waiting for the other controllers to confirm a leader{no_reply}. "
         "If a majority has lost its storage, restore a backup of a surviving controller: see Lost storage in "
-        "docs/operations.md"
+        "docs/administration/high-availability.md"
     )
 
 

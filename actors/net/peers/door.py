@@ -162,7 +162,7 @@ class Door:
             raise Stranger(f"{name!r} is not a member")
         if hello.oldest > VERSION or hello.newest < OLDEST:
             spoken = f"it speaks {hello.oldest} to {hello.newest}, this {OLDEST} to {VERSION}"
-            raise Stranger(f"{spoken}: the two releases cannot be one cluster, see docs/upgrading.md")
+            raise Stranger(f"{spoken}: the two releases cannot be one cluster, see docs/administration/upgrading.md")
         return min(hello.newest, VERSION)
 
 
