@@ -832,4 +832,6 @@ def decode(data: bytes) -> AnyCommand:
     try:
         return _decoder.decode(first_release.rewritten(data))
     except msgspec.ValidationError as unknown:
-        raise machine.Unsupported(f"the log holds what this release does not know: {unknown}") from unknown
+        raise machine.Unsupported(
+            f"the Raft log contains data that this FLURM release does not recognize: {unknown}"
+        ) from unknown

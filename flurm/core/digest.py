@@ -120,7 +120,7 @@ def _converter(kind: type) -> Callable[[Any], Any]:
         return lambda items: list(map(canonical, items))
     if issubclass(kind, dict | Map):
         return lambda mapping: [(canonical(key), canonical(mapping[key])) for key in sorted(mapping)]
-    raise TypeError(f"a {kind.__name__} has no canonical form")
+    raise TypeError(f"cannot compute the state digest: type {kind.__name__} has no canonical encoding")
 
 
 def _canonical_number(number: float) -> object:

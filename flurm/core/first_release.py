@@ -101,7 +101,7 @@ def tables(data: bytes) -> Iterator[tuple[str, bytes]]:
     found = _parts(data) if data.startswith(MAGIC) else iter([memoryview(data)])
     frame = msgspec.msgpack.decode(next(found))
     if not isinstance(frame, dict) or "settings" not in frame:
-        raise msgspec.DecodeError("expected the state of a cluster")
+        raise msgspec.DecodeError("the snapshot does not contain a cluster state")
     in_frame = {
         "nodes": [(node["name"], _node(node)) for node in frame.pop("nodes")],
         "partitions": [(partition["name"], partition) for partition in frame.pop("partitions")],

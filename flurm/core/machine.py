@@ -204,9 +204,11 @@ def check(version: int, known: tuple[int, int] | None = None) -> None:
     """Raises Unsupported where `version` is not among the `known` ones, which are this release's own if not given."""
     oldest, newest = known or supported()
     if not oldest <= version <= newest:
-        advice = "a newer release, the one of the other controllers" if version > newest else "a release between"
+        advice = (
+            "the newer release that the other controllers run" if version > newest else "an intermediate release first"
+        )
         raise Unsupported(
-            f"the cluster's state machine is at version {version}, this release knows "
+            f"the cluster's state machine is at version {version}, but this release supports only versions "
             f"{oldest} to {newest}: run {advice}"
         )
 

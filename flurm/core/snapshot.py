@@ -111,7 +111,9 @@ def load(data: bytes) -> Cluster:
             else:
                 tables[name].update(_rows[name].decode(rows))
     except (KeyError, msgspec.ValidationError) as unknown:
-        raise machine.Unsupported(f"the state holds what this release does not know: {unknown}") from unknown
+        raise machine.Unsupported(
+            f"the snapshot contains data that this FLURM release does not recognize: {unknown}"
+        ) from unknown
     return reindexed(Cluster(**fields, **{name: table.finish() for name, table in tables.items()}), jobs)
 
 
@@ -119,11 +121,15 @@ def _split(data: bytes) -> Iterator[tuple[str, msgspec.Raw]]:
     view, offset = memoryview(data), len(MAGIC)
     while offset < len(view):
         if offset + _LENGTH.size > len(view):
-            raise msgspec.DecodeError(f"a part's length was expected at {offset}, found {len(view) - offset} bytes")
+            raise msgspec.DecodeError(
+                f"truncated snapshot: expected a section length at offset {offset}, found {len(view) - offset} bytes"
+            )
         (length,) = _LENGTH.unpack_from(view, offset)
         offset += _LENGTH.size
         if offset + length > len(view):
-            raise msgspec.DecodeError(f"{length} bytes were expected at {offset}, found {len(view) - offset}")
+            raise msgspec.DecodeError(
+                f"truncated snapshot: expected {length} bytes at offset {offset}, found {len(view) - offset}"
+            )
         part = _parts.decode(view[offset : offset + length])
         yield part.table, part.rows
         offset += length

@@ -19,6 +19,7 @@ from flurm.sched.queue import partitions_to_try, queue_order
 from flurm.sched.shapes import shape_of
 from flurm.sched.timeline import YEAR_S
 from flurm.sched.why import is_expected, why
+from flurm.sched.why_no_room import counted
 
 
 class Explanation(msgspec.Struct, frozen=True):
@@ -49,14 +50,14 @@ def explain(
         return Explanation(job_id, (why(cluster, job, {}, now_s),), reason=str(job.reason))
     position = order.index(job_id)
     decided = plan(cluster, order, now_s, depth=depth)
-    rank = f"number {position + 1} of {len(order)} in the queue"
+    rank = f"at position {position + 1} of {len(order)} in the queue"
     sentences = [f"Job {shown_id(job)} is {rank}, with priority {job.priority}."]
     for name in partitions_to_try(cluster, job):
         sentences += _in_partition(cluster, job, cluster.partitions[name], now_s) if name in cluster.partitions else []
     starts_now, reason, start_s = _fate(decided, job)
     sentences[1:1] = [] if starts_now else [why(cluster, job, decided.verdicts, now_s)]
     if starts_now and job.tie is not None and not may_start(cluster, job):
-        sentences.append("There is room for it, once the cluster that it was submitted to lets this one start it.")
+        sentences.append("Resources are available, but the job needs permission to start from its origin cluster.")
         return Explanation(job_id, tuple(sentences), position, reason=str(Reason.FED_JOB_LOCK))
     verdict = decided.verdicts.get(job_id)
     is_told = verdict is None or is_expected(cluster, job, verdict, now_s)
@@ -75,24 +76,29 @@ def _in_partition(cluster: Cluster, job: Job, partition: Partition, now_s: int) 
     shape = shape_of(cluster, free.layout, wanted_of(job.spec), partition)
     demand, name = shape.demand, partition.name
     if not partition.starts_jobs:
-        return [f"Partition {name} starts no jobs: it is {'DOWN' if partition.state else 'INACTIVE'}."]
+        return [f"Partition {name} is {'DOWN' if partition.state else 'INACTIVE'} and does not start jobs."]
     if shape.standing is not None:
-        return [f"Partition {name} cannot run it as configured: {shape.standing.reason}."]
-    most = "" if demand.max_nodes >= UNLIMITED else f", at most {demand.max_nodes}"
-    wants = f"{max(demand.cpus, demand.padded * demand.min_nodes)} CPUs on at least {demand.min_nodes} nodes{most}"
+        return [f"Partition {name} cannot run the job as configured: {shape.standing.reason}."]
+    most = "" if demand.max_nodes >= UNLIMITED else f" (at most {demand.max_nodes})"
+    cpus = max(demand.cpus, demand.padded * demand.min_nodes)
+    wants = f"{counted(cpus, 'CPU')} on at least {counted(demand.min_nodes, 'node')}{most}"
     usable = shape.eligible & free.usable
     down = compress(free.layout.names_in(shape.eligible & ~usable))
+    excluded = f" (out of service: {down})" if down else ""
     fits = place(demand, free, shape.eligible) is not None
     how_long = "without a time limit" if shape.duration_s == YEAR_S else f"for {shape.duration_s // 60} minutes"
     said = [
-        f"In partition {name} it needs {wants}, {how_long}.",
-        f"{shape.eligible.bit_count()} of {partition.node_mask.bit_count()} nodes could serve it, {usable.bit_count()} "
-        f"of them are in service{f' (not {down})' if down else ''}; they have {free.cores_in(usable)} free cores.",
+        f"In partition {name} the job needs {wants}, {how_long}.",
+        f"{shape.eligible.bit_count()} of {partition.node_mask.bit_count()} nodes match the request; "
+        f"{usable.bit_count()} of them are in service{excluded}, with {free.cores_in(usable)} free cores.",
     ]
     if fits:
-        return [*said, "By free resources alone it could start now."]
+        return [*said, "Enough resources are free for the job to start now."]
     idle = place(demand, Free.empty(free.layout, free.usable), shape.eligible) is not None
-    return [*said, "Its nodes are busy." if idle else "Without the nodes that are out of service it cannot start."]
+    return [
+        *said,
+        "The matching nodes are busy." if idle else "The job cannot start until more nodes return to service.",
+    ]
 
 
 def _fate(decided: Plan, job: Job) -> tuple[bool, str | None, int]:
@@ -106,6 +112,6 @@ def _fate(decided: Plan, job: Job) -> tuple[bool, str | None, int]:
 
 def _verdict(starts_now: bool, reason: str | None, start_s: int, now_s: int) -> str:
     if starts_now:
-        return "The next pass starts it."
-    when = f", and expects it to start in {max(0, start_s - now_s)} seconds" if start_s else ""
-    return f"The next pass lets it wait ({reason}){when}."
+        return "The next scheduling cycle will start the job."
+    when = f"; it is expected to start in {max(0, start_s - now_s)} seconds" if start_s else ""
+    return f"The next scheduling cycle will leave the job pending ({reason}){when}."

@@ -81,7 +81,9 @@ class Backfill(Policy):
     def __init__(self, depth: int = 1) -> None:
         super().__init__()
         if depth < 1:
-            raise ValueError(f"backfill promises a place to at least one job per partition, not {depth}: use fifo")
+            raise ValueError(
+                f"backfill depth must be at least 1 job per partition, not {depth}; use fifo to disable backfill"
+            )
         self.depth = depth
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:

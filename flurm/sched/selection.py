@@ -51,6 +51,6 @@ class Selection(msgspec.Struct):
     @property
     def trouble(self) -> str | None:
         """Why a configured plugin does not plan."""
-        instead = next((f", {name} plans instead" for name in self._all if name not in self.failing), "")
+        instead = next((f", falling back to {name}" for name in self._all if name not in self.failing), "")
         out = (name for name in self.configured if self.failing.get(name, _Failing()).again_s)
-        return next((f"{name} fails{instead}: {self.failing[name].why}" for name in out), None)
+        return next((f"scheduler {name} is failing{instead}: {self.failing[name].why}" for name in out), None)

@@ -70,10 +70,10 @@ def is_expected(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> boo
 
 def _when(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str:
     if _is_behind_an_endless_job(cluster, job, verdict, now_s):
-        return "nobody knows when it starts: a job in its way has no time limit"
+        return "its start time is unknown because a job ahead of it has no time limit"
     start = _with_zone(verdict.start_s)
     if misses_its_deadline(cluster, job.spec, verdict.start_s):
-        return f"its turn is expected at {start}, too late for its deadline, {on_the_wall(job.spec.deadline_s)}"
+        return f"its expected start at {start} is too late for its deadline of {on_the_wall(job.spec.deadline_s)}"
     return f"it is expected to start at {start}"
 
 
@@ -98,11 +98,11 @@ def _in_the_queue(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mappin
         its = _not_in_the_queue(cluster, other, now_s) or (
             _in_the_queue(cluster, other, verdict, verdicts, now_s)
             if other.id in verdicts
-            else f"waits: {other.reason}"
+            else f"is pending: {other.reason}"
         )
-        return f"starts with {arrays.shown_id(other)}, which {its}"
+        return f"must start together with component {arrays.shown_id(other)}, which {its}"
     if job.id not in verdicts and job.reason is not Reason.NONE and (job.parts or len(job.spec.partitions) > 1):
-        return f"waits: {job.reason_text or job.reason}"  # the record does not say for which part or partition
+        return f"is pending: {job.reason_text or job.reason}"  # the record does not say for which part or partition
     if verdict.partition is not None and verdict.partition in cluster.partitions:
         job = job.with_(partition=verdict.partition)
     return _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts, now_s)
@@ -113,60 +113,68 @@ def _not_pending(cluster: Cluster, job: Job) -> str | None:
         return f"is suspended until {'an operator resumes it' if job.pause.by_hand else 'its CPUs are free again'}"
     if job.state is JobState.PENDING and job.is_completing:
         where = f" on {compress(cluster.names_in(job.completing))}" if job.completing else " by EpilogSlurmctld"
-        return f"was requeued, and waits until its last run is cleared away{where}"
+        return f"was requeued and is waiting for its previous run to be cleaned up{where}"
     if job.flags & JobFlag.CONFIGURING:
-        return f"has its nodes, and waits until they are {'powered up' if job.awaits_nodes else 'made ready for it'}"
+        return f"is waiting for its allocated nodes to be {'powered up' if job.awaits_nodes else 'configured'}"
     if job.flags & JobFlag.STAGE_OUT and job.state.is_finished:
         if job.reason is Reason.BURST_BUFFER_OPERATION:
-            return f"is {job.state.name}, and its data could not be staged out ({job.reason_text})"
-        return f"is {job.state.name}, and its data are being staged out"
+            return f"is {job.state.name}, and its burst buffer data could not be staged out ({job.reason_text})"
+        return f"is {job.state.name}, and its burst buffer data is being staged out"
     if job.is_stopped:
-        return f"is stopped by a signal, and its time runs on: `scancel -f -s CONT {_to_type(job)}` lets it go on"
+        return (
+            "was stopped by a signal, but its time limit still applies; resume it with `scancel -f "
+            f"-s CONT {_to_type(job)}`"
+        )
     if job.preparing:
-        return "has its nodes, and waits until their Prolog is over"
-    return None if job.is_pending else f"does not wait: it is {'COMPLETING' if job.is_completing else job.state.name}"
+        return "is waiting for the Prolog to finish on its allocated nodes"
+    return None if job.is_pending else f"is not pending: it is {'COMPLETING' if job.is_completing else job.state.name}"
 
 
 def _not_in_the_queue(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if job.is_elsewhere and job.is_pending:
-        return "is another cluster's to run: `squeue --federation` shows whose"
+        return "is assigned to another cluster of the federation; `squeue --federation` shows which one"
     if job.state is JobState.RUNNING and job.preempted_s:
-        return f"is preempted, and may run for another {counted(max(0, job.end_s - now_s), 'second')}"
+        return f"is being preempted and may run for another {counted(max(0, job.end_s - now_s), 'second')}"
     if said := _not_pending(cluster, job):
         return said
     if not job.priority:
         how = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
-        how = "since its last run has ended (SPECIAL_EXIT)" if job.flags & JobFlag.SPECIAL_EXIT else how
+        how = "because its previous run ended in state SPECIAL_EXIT" if job.flags & JobFlag.SPECIAL_EXIT else how
         return (
-            f"is held {how}: `scontrol release {_to_type(job)}`{' by an operator' * (job.hold == 'admin')} lets it go"
+            f"is held {how}; {'an operator can ' * (job.hold == 'admin')}release it with `scontrol "
+            f"release {_to_type(job)}`"
         )
     if job.dependencies:
-        awaited = f"for other jobs: {dependencies.describe(job.dependencies)}"
+        awaited = dependencies.describe(job.dependencies)
         if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
-            rule = "; jobs of one user and one name run one after the other" * (SINGLETON in awaited)
-            return f"waits {awaited}{rule}"
+            rule = "; jobs with the same user and job name run one at a time" * (SINGLETON in awaited)
+            return f"is waiting for its dependencies: {awaited}{rule}"
         return (
-            f"waits in vain {awaited}; cancel it, or let it go with `scontrol update job={_to_type(job)} dependency=`"
+            f"has a dependency that can never be satisfied: {awaited}; cancel the job, or clear the dependency with "
+            f"`scontrol update job={_to_type(job)} dependency=`"
         )
     if job.tie is not None and job.tie.doubts & job.tie.viable:
-        return "is out of a backup, and waits until the other clusters have told whether they have started it since"
+        return (
+            "was restored from a backup and is waiting for the other clusters of the federation to confirm that "
+            "they have not started it"
+        )
     if job.tie is not None and job.tie.declined and not job.tie.viable & ~job.tie.declined:
-        return "cannot start as it is: each cluster that it may go to has declined it, and says why in its log"
+        return "cannot start as requested: every eligible cluster of the federation rejected it; see their logs"
     if job.flags & JobFlag.REVOKED:
-        return "waits on other clusters of the federation: `squeue --sibling` shows why"
+        return "is pending on other clusters of the federation; `squeue --sibling` shows why"
     if cluster.federation is not None and not cluster.federation.here.starts_jobs:
         return "cannot start on this cluster, which is INACTIVE in its federation"
     if job.flags & JobFlag.STAGE_OUT:
-        return "was requeued, and waits until the data of its last run are staged out"
+        return "was requeued and is waiting for the burst buffer data of its previous run to be staged out"
     if job.reason is Reason.FED_JOB_LOCK:
-        return "may start once the cluster that it was submitted to says that no other one does"
+        return "is waiting for its origin cluster to confirm that no other cluster of the federation is starting it"
     left_s = job.spec.begin_s - now_s
     if left_s <= 0:
         return None
-    again = "was requeued, and " if job.restarts and job.spec.cronspec is None else ""
+    again = "was requeued and " if job.restarts and job.spec.cronspec is None else ""
     if left_s > MOST_SECONDS:
-        return f"{again}is not to begin before {_with_zone(job.spec.begin_s)}"
-    return f"{again}is not to begin for another {counted(left_s, 'second')}"
+        return f"{again}is not eligible to start before {_with_zone(job.spec.begin_s)}"
+    return f"{again}is not eligible to start for another {counted(left_s, 'second')}"
 
 
 def _to_type(job: Job) -> str:
@@ -184,28 +192,34 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
     if verdict.missing:
         nodes = [*map(cluster.nodes.get, expand(verdict.missing))]
         if all(node is not None and node.flags & NodeFlag.POWERING_DOWN and not node.is_out for node in nodes):
-            return f"needs nodes that are powering down, and can be powered up after that: {verdict.missing}"
+            return f"needs nodes that must finish powering down before they can be powered up again: {verdict.missing}"
         if all(node is not None and _serves_after_a_reboot(cluster, node, now_s) for node in nodes):
-            return f"needs nodes that reboot first: {verdict.missing}"
+            return f"needs nodes that must reboot first: {verdict.missing}"
         return f"needs nodes that are out of service: {verdict.missing}"
     if verdict.reason in _TOO_FEW_NODES and (gone := _named_in_vain(cluster, job)):
-        return f"cannot start as it is: it asks for {gone}"
+        return f"cannot start as requested: it requires {gone}"
     if verdict.leaving:
-        return f"starts as soon as the nodes are rid of {counted(len(verdict.leaving), 'job')} told to leave"
+        return f"is waiting for {counted(len(verdict.leaving), 'job')} to finish terminating on the nodes that it needs"
     if verdict.reason is Reason.RESERVATION:
         if not job.spec.reservation:
-            return f"names no reservation, and partition {job.partition} requires one"
-        how = "has not begun" if verdict.start_s else "is over, too small or not open to it"
-        return f"waits for reservation {job.spec.reservation}, which {how}"
+            return f"has no reservation, but partition {job.partition} requires one (--reservation)"
+        how = "has not started yet" if verdict.start_s else "has ended, is too small or does not allow this job"
+        return f"is waiting for reservation {job.spec.reservation}, which {how}"
     other = cluster.reservations.get(verdict.reservation or "")
     if other is None or (window := other.at(now_s).window(now_s)) is None:
         return None
     minutes = (window[0] - now_s) // 60
     option = "--time-min" if job.spec.time_min_min else "--time"
-    hint = f" ({option}={minutes} would end before)" if minutes > 0 else ""
+    hint = f" (with {option}={minutes} the job would end before the reservation starts)" if minutes > 0 else ""
     if _stays_ahead(cluster, verdict):
-        return f"would run into reservation {other.name}, which stays {counted(minutes, 'minute')} ahead{hint}"
-    return f"would run into reservation {other.name}, from {on_the_wall(window[0])} to {_with_zone(window[1])}{hint}"
+        return (
+            f"would overlap floating reservation {other.name}, which always starts "
+            f"{counted(minutes, 'minute')} from now{hint}"
+        )
+    return (
+        f"would overlap reservation {other.name}, which lasts from {on_the_wall(window[0])} to "
+        f"{_with_zone(window[1])}{hint}"
+    )
 
 
 def _named_in_vain(cluster: Cluster, job: Job) -> str | None:
@@ -256,15 +270,14 @@ def _of_limit(cluster: Cluster, excess: Excess, fits_smaller_nodes: bool) -> str
     bound, name = excess.bound, name_of(cluster.registry, excess.bound.tres)
     is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""
-    limit = f"{bound.whose} has {bound.limit.title}={name}{'=' * bool(name)}{bound.most}{unit}"
+    limit = f"{bound.whose} has the limit {bound.limit.title}={name}{'=' * bool(name)}{bound.most}{unit}"
+    needed = f"{excess.asked:.0f}{unit}" + (f" ({name})" if name else "")
     if fits_smaller_nodes:
-        return (
-            f"waits for smaller nodes: on those that it could have now it needs {excess.asked:.0f}{unit}, and {limit}"
-        )
+        return f"is waiting for smaller nodes: on the nodes available now it would use {needed}, but {limit}"
     if excess.is_for_good or bound.limit.measure is Measure.LEAST_SIZE:
-        return f"cannot start as it is: it needs {excess.asked:.0f}{unit}, and {limit}"
-    more = f", and it needs {excess.asked:.0f}{unit} more" if excess.asked else ""
-    return f"waits because {limit}, with {excess.taken:.0f}{unit} taken{more}"
+        return f"cannot start as requested: it needs {needed}, but {limit}"
+    more = f", and the job needs {excess.asked:.0f}{unit} more" if excess.asked else ""
+    return f"is pending because {limit}, with {excess.taken:.0f}{unit} already used{more}"
 
 
 def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict], now_s: int) -> str:
@@ -274,7 +287,7 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
         case Reason.RESOURCES if verdict.text is None:
             return no_room(cluster, job, partition, now_s)
         case Reason.RESOURCES if verdict.blocks:
-            return f"{no_room(cluster, job, partition, now_s)}; jobs of other partitions come first on these nodes"
+            return f"{no_room(cluster, job, partition, now_s)}; jobs in other partitions have priority on these nodes"
         case Reason.PRIORITY if job.id in verdicts:
             return _behind(cluster, job, verdicts)
         case Reason.LICENSES:
@@ -283,26 +296,34 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
             nodes = cluster.nodes_in(partition.node_mask)
             most = sum(min(node.job_cpus, partition.max_cpus_per_node) for node in nodes)
             if (cpus := tres.asked_for(cluster, spec, partition.name)[CPU]) > most:
-                return f"cannot start as it is: it asks for {counted(cpus, 'CPU')}, and {there} gives {most}"
+                return (
+                    f"cannot start as requested: it needs {counted(cpus, 'CPU')}, but {there} provides at most {most}"
+                )
         case Reason.BURST_BUFFER_RESOURCES if (pool := cluster.pools.named(spec.buffer_pool)) is not None:
             if (size := pool.rounded(spec.buffer_bytes or 0)) > pool.total:
                 return (
-                    f"cannot start as it is: it asks for {size >> 20} MiB, and pool {pool.name} has {pool.total >> 20}"
+                    f"cannot start as requested: it needs {size >> 20} MiB, but burst buffer pool {pool.name} has "
+                    f"only {pool.total >> 20} MiB"
                 )
         case Reason.PARTITION_TIME_LIMIT:
             minutes = time_limit_of(job, partition) or 1
             asked = "unlimited time" if minutes == UNLIMITED else counted(minutes, "minute")
-            return f"cannot start as it is: it asks for {asked}, and {there} allows {partition.max_time_min} minutes"
+            return (
+                f"cannot start as requested: it needs {asked}, but {there} allows at most "
+                f"{partition.max_time_min} minutes"
+            )
         case Reason.PARTITION_NODE_LIMIT:
             most = min(partition.max_nodes, partition.node_mask.bit_count())
             asked = counted(spec.max_nodes or spec.min_nodes, "node")
             asked = f"{spec.min_nodes} to {asked}" if spec.min_nodes < (spec.max_nodes or 0) else asked
-            return f"cannot start as it is: it asks for {asked}, and {there} gives {partition.min_nodes or 1} to {most}"
+            return (
+                f"cannot start as requested: it needs {asked}, but {there} allows {partition.min_nodes or 1} to {most}"
+            )
         case Reason.INVALID_ACCOUNT if not spec.account:
-            return "cannot start as it is: it names no account, and its user has no default account here"
+            return "cannot start as requested: it specifies no account, and its user has no default account"
         case Reason.JOB_ARRAY_TASK_LIMIT if job.array:
-            return f"waits because its array runs {counted(job.array.max_running, 'task')} at a time"
-    return _PLAIN.get(verdict.reason, "waits in {there}: {text}").format(
+            return f"is pending because its job array is limited to {counted(job.array.max_running, 'task')} at a time"
+    return _PLAIN.get(verdict.reason, "is pending in {there}: {text}").format(
         there=there, spec=spec, text=verdict.text or verdict.reason
     )
 
@@ -315,8 +336,8 @@ def _behind(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict]) -> str:
         if verdict.blocks and (verdict.partition or other.partition) == job.partition and other.id not in job.parts:
             ahead.setdefault(other.parts or other.id, other.priority)
     count = "at least " * (len(before) == MOST_COUNTED) + counted(len(ahead), "job")
-    first = f", the first with {next(iter(ahead.values()))}" if ahead else ""
-    return f"has priority {job.priority}, and waits behind {count} in partition {job.partition}{first}"
+    first = f"; the first job in the queue has priority {next(iter(ahead.values()))}" if ahead else ""
+    return f"has priority {job.priority} and is queued behind {count} in partition {job.partition}{first}"
 
 
 def _of_licenses(cluster: Cluster, parts: list[Job]) -> str:
@@ -325,11 +346,11 @@ def _of_licenses(cluster: Cluster, parts: list[Job]) -> str:
     ways = [licenses.wanted(licenses.of_all(way)) for way in licenses.ways(each.spec for each in parts)]
     too_few = [[name for name, wanted in way.counts if wanted > have.get(name, 0)] for way in ways]
     if all(too_few):
-        there = f"there are {have.get(too_few[0][0], 0)} of {too_few[0][0]}"
-        return f"cannot start as it is: it asks for the licenses {asked}, and {there}"
+        there = f"the cluster has {have.get(too_few[0][0], 0)} of license {too_few[0][0]}"
+        return f"cannot start as requested: it needs the licenses {asked}, but {there}"
     left = ", ".join(dict.fromkeys(f"{max(0, free.count(name))} of {name}" for way in ways for name, _ in way.counts))
     are_kept = any(way.fits(free) for way in ways) and any(each.licenses for each in cluster.reservations.values())
-    said = f"waits for the licenses {asked}, with {left} not in use{', of which reservations keep too many' * are_kept}"
+    said = f"is waiting for the licenses {asked} (unused: {left}){'; too many of them are reserved' * are_kept}"
     lent = [
         f"{n} of {name}" for name, n in sorted(cluster.license_deficits.items()) if any(w.count(name) for w in ways)
     ]
@@ -337,21 +358,23 @@ def _of_licenses(cluster: Cluster, parts: list[Job]) -> str:
 
 
 _PLAIN = {
-    Reason.NONE: "has not been looked at yet",
-    Reason.PRIORITY: "waits behind other jobs in {there}",
-    Reason.BURST_BUFFER_RESOURCES: "waits for room for its burst buffer: `scontrol show burst` tells who has it",
-    Reason.BURST_BUFFER_STAGE_IN: "waits until its data are in its burst buffer",
-    Reason.MAX_POWERED_NODES: "needs nodes that are powered down, and more would be on than max_powered_nodes allows",
-    Reason.PARTITION_DOWN: "waits because {there} is down",
-    Reason.PARTITION_INACTIVE: "waits because {there} is inactive",
-    Reason.PARTITION_CONFIG: "cannot start as it is: {there} is closed to its user, or has fewer CPUs than {spec.cpus}",
-    Reason.BAD_CONSTRAINTS: "cannot start as it is: no nodes of {there} have what it asks for",
-    Reason.TOO_MUCH_MEMORY: "cannot start as it is: it asks for more memory than {there} allows",
-    Reason.ACCOUNT_NOT_ALLOWED: "cannot start as it is: {there} is closed to account {spec.account}",
-    Reason.QOS_NOT_ALLOWED: "cannot start as it is: {there} is closed to QOS {spec.qos}",
-    Reason.INVALID_ACCOUNT: "cannot start as it is: its user is not in account {spec.account}",
-    Reason.INVALID_QOS: "cannot start as it is: its user may not use QOS {spec.qos} in account {spec.account}",
-    Reason.USAGE_THRESHOLD: "waits until its user's fair share is above the UsageThreshold of QOS {spec.qos}",
+    Reason.NONE: "has not been evaluated by the scheduler yet",
+    Reason.PRIORITY: "is queued behind other jobs in {there}",
+    Reason.BURST_BUFFER_RESOURCES: "is waiting for burst buffer space; `scontrol show burst` shows the current usage",
+    Reason.BURST_BUFFER_STAGE_IN: "is waiting for its data to be staged in to the burst buffer",
+    Reason.MAX_POWERED_NODES: "needs powered-down nodes, but powering them up would exceed max_powered_nodes",
+    Reason.PARTITION_DOWN: "is pending because {there} is down",
+    Reason.PARTITION_INACTIVE: "is pending because {there} is inactive",
+    Reason.PARTITION_CONFIG: (
+        "cannot start as requested: {there} does not allow its user, or has fewer than {spec.cpus} CPUs"
+    ),
+    Reason.BAD_CONSTRAINTS: "cannot start as requested: no nodes in {there} satisfy its constraints",
+    Reason.TOO_MUCH_MEMORY: "cannot start as requested: it needs more memory than {there} allows",
+    Reason.ACCOUNT_NOT_ALLOWED: "cannot start as requested: {there} does not allow account {spec.account}",
+    Reason.QOS_NOT_ALLOWED: "cannot start as requested: {there} does not allow QOS {spec.qos}",
+    Reason.INVALID_ACCOUNT: "cannot start as requested: its user is not in account {spec.account}",
+    Reason.INVALID_QOS: "cannot start as requested: its user may not use QOS {spec.qos} in account {spec.account}",
+    Reason.USAGE_THRESHOLD: "is pending until its user's fair share rises above the UsageThreshold of QOS {spec.qos}",
 }
 
 

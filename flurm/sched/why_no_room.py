@@ -29,19 +29,15 @@ def no_room(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> str
     nodes = [node for node in cluster.nodes_in(partition.node_mask & fence.within) if node.is_schedulable]
     others = fence.met(now_s, now_s + 60 * time_limit_of(job, partition))
     reserved = sum(_idle_cpus(node) for node in nodes if any(each.nodes >> node.index & 1 for each in others))
-    there = (
-        f"partition {partition.name}, where"
-        if fence.within == -1
-        else f"reservation {spec.reservation}, on whose nodes"
-    )
+    there = f"partition {partition.name}, where" if fence.within == -1 else f"reservation {spec.reservation}, where"
     try:
         demand = demand_of(cluster, wanted_of(spec), partition)
     except (KeyError, BadNodeList, BadGres):  # since the pass that gave the reason
-        return "asks for nodes or resources that the cluster no longer has"
+        return "requests nodes or resources that the cluster no longer has"
     suited = _suited(cluster, demand, partition, nodes)
     in_all, of_use = sum(map(_idle_cpus, nodes)), sum(map(_idle_cpus, suited))
     notes = [f"{reserved} on reserved nodes"] if reserved else []
-    notes += [f"{of_use} on nodes that suit it"] if of_use < in_all else []
+    notes += [f"{of_use} on nodes that match the request"] if of_use < in_all else []
     idle = f"{in_all} of {sum(node.job_cpus for node in nodes)} CPUs in service are idle"
     idle += f" ({', '.join(notes)})" if notes else ""
     needs = _how_much(cluster, spec, demand, partition, suited) + _where(spec, partition)
@@ -50,8 +46,8 @@ def no_room(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> str
     elif any(node_label(cluster, node) for node in suited):
         needs += ", on nodes without an MCS label"
     needs += _how_near(cluster, job, partition, nodes, now_s)
-    needs += ", and for room for its other parts at the same time" if job.parts else ""
-    return f"is next in {there} {idle}, and waits for {needs}"
+    needs += ", and for resources for its other components at the same time" if job.parts else ""
+    return f"is next to start in {there} {idle}, and is waiting for {needs}"
 
 
 def counted(number: int, noun: str) -> str:
@@ -79,11 +75,11 @@ def _how_much(cluster: Cluster, spec: JobSpec, demand: Demand, partition: Partit
     needs = counted(asked[CPU], "CPU")
     counts_memory = cluster.settings.memory_is_consumed
     if counts_memory and asked[MEMORY]:
-        needs += f" and {asked[MEMORY]} MiB{_scarce_memory(spec, asked[CPU], asked[MEMORY], nodes)}"
+        needs += f" and {asked[MEMORY]} MiB of memory{_scarce_memory(spec, asked[CPU], asked[MEMORY], nodes)}"
     elif counts_memory and 0 in (spec.memory_per_node_mib, spec.memory_per_cpu_mib):
-        needs += " and all memory of its nodes"
+        needs += " and all the memory of its nodes"
     elif counts_memory and any(_idle_cpus(each) and 0 < each.job_memory_mib <= each.used.memory_mib for each in nodes):
-        needs += " where there is some memory left"
+        needs += " on nodes with free memory"
     for ask, total in totals.items():
         together = max(ask.on_a_node(1), -(-total // max(1, demand.max_nodes)))
         needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({_idle_devices(ask, together, nodes)}), {needs}"
@@ -100,12 +96,12 @@ def _idle_devices(ask: Ask, together: int, nodes: list[Node]) -> str:
     ]
     said = f"{sum(counts)} idle"
     said += (
-        f", {sum(usable)} of them beside {'enough ' * (ask.cpus_each > 1)}idle CPUs"
+        f", {sum(usable)} of them on nodes with {'enough ' * (ask.cpus_each > 1)}idle CPUs"
         if sum(usable) < sum(counts)
         else ""
     )
     most = max(usable, default=0)
-    return f"{said}, at most {most} on a node" if most < together <= sum(usable) else said
+    return f"{said}, at most {most} on one node" if most < together <= sum(usable) else said
 
 
 def _scarce_memory(spec: JobSpec, cpus: int, memory_mib: int, nodes: list[Node]) -> str:
@@ -114,18 +110,23 @@ def _scarce_memory(spec: JobSpec, cpus: int, memory_mib: int, nodes: list[Node])
     if all(mib >= (spec.memory_per_node_mib or memory_mib * min(idle, cpus) // max(1, cpus)) for idle, mib in rooms):
         return ""
     free_mib = [mib for _, mib in rooms]
-    return f" ({sum(free_mib)} free beside idle CPUs{f', at most {max(free_mib)} on a node' * (len(rooms) > 1)})"
+    per_node = f", at most {max(free_mib)} MiB on one node" if len(rooms) > 1 else ""
+    return f" ({sum(free_mib)} MiB free on nodes with idle CPUs{per_node})"
 
 
 def _where(spec: JobSpec, partition: Partition) -> str:
     said = f" on {counted(spec.min_nodes, 'node')}" if spec.max_nodes else ""
     said += f" with the features {spec.features}" if spec.features else ""
-    said += f", with {spec.cpus_per_task} CPUs together for each task" if (spec.cpus_per_task or 1) > 1 else ""
+    said += f", with {spec.cpus_per_task} CPUs per task" if (spec.cpus_per_task or 1) > 1 else ""
     said += f", on {spec.required_nodes}" if spec.required_nodes else ""
     said += f", not on {spec.excluded_nodes}" if spec.excluded_nodes else ""
     if takes_whole_nodes(spec, partition):
-        return f"{said}, beside no other job"
-    return f"{said}, beside no other user" if spec.exclusive == WITH_ITS_USER or partition.exclusive_user else said
+        return f"{said}, with exclusive use of its nodes"
+    return (
+        f"{said}, on nodes not shared with other users"
+        if spec.exclusive == WITH_ITS_USER or partition.exclusive_user
+        else said
+    )
 
 
 def _how_near(cluster: Cluster, job: Job, partition: Partition, nodes: list[Node], now_s: int) -> str:
@@ -134,9 +135,9 @@ def _how_near(cluster: Cluster, job: Job, partition: Partition, nodes: list[Node
     if not switches or (spec.min_nodes == 1 and all(spec.cpus <= node.cpus for node in nodes)):
         return ""
     if switches[0].block_size:
-        return ", in as few blocks as can hold it"
+        return ", in as few topology blocks as possible"
     if spec.req_switch and now_s < max(job.eligible_s, job.submit_s) + spec.wait_for_switch_s:
-        return f", below {spec.req_switch} of the leaf switches"
+        return f", on at most {spec.req_switch} of the leaf switches (--switches)"
     every = partition.node_mask
     is_split = all(every & ~each.nodes for each in reaches(switches, cluster.node_order))
-    return ", on nodes that a switch connects (`scontrol show topology`)" if is_split else ""
+    return ", on nodes that share a switch (see `scontrol show topology`)" if is_split else ""

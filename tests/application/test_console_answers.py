@@ -37,8 +37,8 @@ def test_a_task_is_not_taken_for_the_job_with_its_digits():
     site = Site()
     site.run(array=parse_array("1-6%1"))
     scheduler, jobs = console(names.Scheduler, site), console(names.JobManagerCalls, site)
-    assert "1_[2-6%1] waits because its array runs 1 task" in scheduler.debug_job("1_5")
-    assert scheduler.debug_job("1_1") == "Job 1_1 does not wait: it is RUNNING."
+    assert "1_[2-6%1] is pending because its job array is limited to 1 task" in scheduler.debug_job("1_5")
+    assert scheduler.debug_job("1_1") == "Job 1_1 is not pending: it is RUNNING."
     assert scheduler.debug_job("1_9") == "There is no job 1_9."
     assert jobs.job("1_1").array.task_id == 1
     with pytest.raises(Refused, match="expected a job such as"):
@@ -108,7 +108,7 @@ def test_a_job_that_waits_for_its_nodes_to_come_is_not_said_to_run():
     site = Cloud()
     job_id = site.place("c1")
     assert console(names.JobManagerCalls, site).queue()[0]["state"] == "CONFIGURING"
-    assert "waits until they are powered up" in console(names.Scheduler, site).debug_job(job_id)
+    assert "is waiting for its allocated nodes to be powered up" in console(names.Scheduler, site).debug_job(job_id)
 
 
 def test_tasks_and_parts_are_listed_by_the_names_that_scancel_takes():
@@ -123,13 +123,13 @@ def test_a_job_whose_partition_was_closed_to_its_user_is_not_said_to_start():
     site = Site()
     job_id = site.submit()
     site.do(UpdatePartition(0, "debug", changes={"root_only": True}, now_s=site.now_s))
-    assert "is closed to its user" in console(names.Scheduler, site).debug_job(job_id)
+    assert "does not allow its user" in console(names.Scheduler, site).debug_job(job_id)
 
 
 def test_no_time_limit_is_not_told_as_a_year():
     site = Site()
     job_id = site.submit(minutes=UNLIMITED)
-    assert "nodes, without a time limit." in console(names.Scheduler, site).debug_job(job_id)
+    assert "1 node, without a time limit." in console(names.Scheduler, site).debug_job(job_id)
 
 
 def test_a_job_is_listed_with_all_partitions_that_it_waits_in():

@@ -71,7 +71,7 @@ def test_room_goes_by_the_queue_and_nobody_waits_behind_who_has_none():
     site.update(low, nice=100)
     small, plain = site.ask(4), site.submit()
     assert site.schedule() == [plain] and site.calling(small) == "setup"
-    assert "waits for room for its burst buffer" in why(site.cluster, site.job(high), {}, site.now_s)
+    assert "is waiting for burst buffer space" in why(site.cluster, site.job(high), {}, site.now_s)
     site.kill(first)
     site.until(first)
     site.schedule()
@@ -250,12 +250,12 @@ def test_flurm_why_tells_of_each_wait_around_a_buffer():
     def said(job):
         return why(site.cluster, site.job(job), {}, site.now_s)
 
-    assert "asks for 11 MiB, and pool fast has 10" in said(site.ask(11))
+    assert "needs 11 MiB, but burst buffer pool fast has only 10" in said(site.ask(11))
     site.until(job := site.ask())
     site.schedule()
-    assert "waits until they are made ready for it" in said(job)
+    assert "is waiting for its allocated nodes to be configured" in said(job)
     site.until(job), site.end(job)
-    assert "COMPLETED, and its data are being staged out" in said(job)
+    assert "COMPLETED, and its burst buffer data is being staged out" in said(job)
     site.answer(job, failure="quota")
     assert "could not be staged out (burst_buffer/lua: slurm_bb_post_run: quota)" in said(job)
 

@@ -75,7 +75,7 @@ def test_what_the_first_release_wrote_as_numbers_is_read():
 
 @pytest.mark.parametrize("value", [-1, 1.5, "1", None, [1]])
 def test_a_set_that_is_none_is_refused(value):
-    with pytest.raises(msgspec.ValidationError, match=r"expected a set's bits.*cores"):
+    with pytest.raises(msgspec.ValidationError, match=r"expected a set encoded as a bitmask.*cores"):
         decoder(NodeShare).decode(msgspec.msgpack.encode({"node": 1, "cores": value}))
 
 

@@ -97,10 +97,14 @@ def test_a_second_switch_to_the_same_version_changes_nothing():
 
 def test_a_version_that_this_release_does_not_know_is_refused_and_named():
     with pytest.raises(
-        machine.Unsupported, match=f"at version {NEXT}, this release knows 1 to {NEXT - 1}: run a newer"
+        machine.Unsupported,
+        match=f"at version {NEXT}, but this release supports only versions 1 to {NEXT - 1}: run the newer",
     ):
         machine.switch(World().cluster, NEXT)
-    with pytest.raises(machine.Unsupported, match="at version 1, this release knows 2 to 3: run a release between"):
+    with pytest.raises(
+        machine.Unsupported,
+        match="at version 1, but this release supports only versions 2 to 3: run an intermediate release",
+    ):
         machine.check(1, (2, 3))
 
 

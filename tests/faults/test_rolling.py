@@ -116,7 +116,10 @@ def test_a_release_goes_through_a_running_cluster_and_back_and_its_state_machine
         assert status["machine_version"] == NEXT
         assert {(row["release"], row["machine"]) for row in status["members"]} == {("9.2", f"{OLDEST}-{NEXT}")}
         refused = upgrade(cluster, "--rollback")
-        assert refused.exit == 1 and f"at version {NEXT}, this release knows {OLDEST} to {NOW}" in refused.stderr
+        assert (
+            refused.exit == 1
+            and f"at version {NEXT}, but this release supports only versions {OLDEST} to {NOW}" in refused.stderr
+        )
         assert versions(cluster) == dict.fromkeys(cluster.members, "9.2")
 
         cluster.let_pass(0.5)
@@ -156,7 +159,10 @@ def test_controllers_are_restarted_one_by_one_on_a_newer_release_and_an_older_on
         cluster.start(older)
         assert cluster.daemons[older].wait(60) == 1
         said = cluster.sandbox.read(f"/mnt/cluster/{older}.out.log")
-        assert f"Error: the cluster's state machine is at version {NEXT}, this release knows {OLDEST} to {NOW}" in said
+        assert (
+            f"Error: the cluster's state machine is at version {NEXT}, but this release supports only "
+            f"versions {OLDEST} to {NOW}" in said
+        )
         cluster.start("c4")
         cluster.await_that("c4 is up", lambda: cluster.status("c4"))
         added = cluster.sandbox.run(

@@ -79,7 +79,7 @@ def test_one_that_is_installed_while_the_cluster_runs_plans_after_a_reconfigurat
         tree = cluster.ask_http("/api/tree")
         cluster.await_end({cluster.client.submit("true") for _ in range(5)})
         cluster.await_that("it is told", lambda: "scheduler_failure" in cluster.ask_http("/health"))
-        assert "shortest fails, flurm_sched_backfill plans instead" in cluster.run("status").stdout
+        assert "shortest is failing, falling back to flurm_sched_backfill" in cluster.run("status").stdout
         assert {name for name, _ in restarts(cluster.ask_http("/api/tree")) - restarts(tree)} <= {"shortest"}
 
 
@@ -89,7 +89,7 @@ def test_one_that_never_returns_costs_a_few_seconds_once(packages):
         cluster.await_node()
         cluster.await_end({cluster.client.submit("true")})
         cluster.await_end({cluster.client.submit("true")})
-        assert "shortest fails, flurm_sched_backfill plans instead" in cluster.run("status").stdout
+        assert "shortest is failing, falling back to flurm_sched_backfill" in cluster.run("status").stdout
         assert cluster.evaluate("scheduler.status()")["failures"] == 1
 
 

@@ -57,7 +57,7 @@ def test_an_origin_out_of_a_backup_starts_nothing_that_a_sibling_has_started_sin
     league.wait(MARGIN_S + 1)
     league.sync(league.a, league.b)
     assert league.a.schedule() == league.start_on(league.c) == []
-    assert "out of a backup" in why(league.a.cluster, league.a.job(waits), {}, league.a.now_s)
+    assert "restored from a backup" in why(league.a.cluster, league.a.job(waits), {}, league.a.now_s)
     for sibling in (league.c, league.b):
         league.sync(sibling, league.a)
     assert league.a.schedule() == [waits]

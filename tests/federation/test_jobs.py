@@ -114,7 +114,7 @@ def test_a_job_that_all_decline_is_shown_at_its_origin_until_it_is_changed():
     job = league.a.submit(partition="long", clusters="b")
     league.talk()
     assert league.a.schedule() == [] and not league.a.job(job).flags & JobFlag.REVOKED
-    assert "has declined it" in why(league.a.cluster, league.a.job(job), {}, 1000)
+    assert "federation rejected it" in why(league.a.cluster, league.a.job(job), {}, 1000)
     league.a.update(job, partitions=("debug",))
     assert league.start_on(league.b) == [job]
 
@@ -203,7 +203,7 @@ def test_flurm_why_says_that_the_matter_is_another_clusters():
     league.b.schedule()
     asked = (league.a, runs), (league.a, waits), (league.b, waits)
     said = [why(member.cluster, member.job(job), {}, 1000) for member, job in asked]
-    assert all(map(str.__contains__, said, ("another cluster's to run", "waits on other clusters", "may start once")))
+    assert all(map(str.__contains__, said, ("assigned to another", "pending on other clusters", "its origin cluster")))
 
 
 def test_debug_job_promises_no_start_without_the_lock():
@@ -211,10 +211,10 @@ def test_debug_job_promises_no_start_without_the_lock():
     job = league.a.submit(clusters="b")
     league.talk()
     before = explain(league.b.cluster, job, 1000)
-    assert not before.starts_now and before.sentences[-1].startswith("There is room for it, once the cluster")
+    assert not before.starts_now and before.sentences[-1].startswith("Resources are available, but the job needs")
     assert league.b.schedule() == []
     league.talk()
-    assert explain(league.b.cluster, job, 1000).sentences[-1] == "The next pass starts it."
+    assert explain(league.b.cluster, job, 1000).sentences[-1] == "The next scheduling cycle will start the job."
 
 
 def test_an_origin_that_is_away_holds_up_only_its_own_jobs():

@@ -56,7 +56,7 @@ def test_an_explanation_names_the_nodes_out_of_service_and_the_verdict():
     assert (found.position, found.starts_now) == (0, False)
     assert "1 of them are in service (not n2)" in found.sentences[3]
     assert found.sentences[1] == "Job 1 needs nodes that are out of service: n2."
-    assert found.sentences[-2] == "Without the nodes that are out of service it cannot start."
+    assert found.sentences[-2] == "The job cannot start until more nodes return to service."
 
 
 def test_an_explanation_says_what_a_job_waits_for_that_is_not_in_the_queue():

@@ -41,14 +41,16 @@ def test_each_cause_is_one_sentence_with_its_names_and_numbers(zone):
         site.run(licenses="sim"),
     )
     assert [site.why(job) for job in jobs] == [
-        "Job 2 waits because account arts has GrpTRES=cpu=3, with 2 taken, and it needs 2 more.",
-        "Job 3 cannot start as it is: it needs 4, and account arts has GrpTRES=cpu=3.",
-        "Job 4 is next in partition debug, where 2 of 4 CPUs in service are idle, and waits for 4 CPUs and 400 MiB; "
+        "Job 2 is pending because account arts has the limit GrpTRES=cpu=3, with 2 already used, "
+        "and the job needs 2 more.",
+        "Job 3 cannot start as requested: it needs 4 (cpu), but account arts has the limit GrpTRES=cpu=3.",
+        "Job 4 is next to start in partition debug, where 2 of 4 CPUs in service are idle, and is waiting for 4 CPUs and 400 MiB of memory; "
         "it is expected to start at 2030-03-17 18:17 UTC.",
-        "Job 5 has priority 7, and waits behind 1 job in partition debug, the first with 7.",
-        "Job 6 would run into reservation repair, from 2030-03-17 19:47 to 2030-03-17 20:47 UTC (--time=120 would end "
-        "before); it is expected to start at 2030-03-17 20:47 UTC.",
-        "Job 7 waits for the licenses sim, with 0 of sim not in use.",
+        "Job 5 has priority 7, and is queued behind 1 job in partition debug; the first job in "
+        "the queue has priority 7.",
+        "Job 6 would overlap reservation repair, which lasts from 2030-03-17 19:47 to 2030-03-17 20:47 UTC (with --time=120 the job would end "
+        "before the reservation starts); it is expected to start at 2030-03-17 20:47 UTC.",
+        "Job 7 is waiting for the licenses sim (unused: 0 of sim).",
     ]
 
 
@@ -176,7 +178,10 @@ def test_the_timetable_goes_straight_to_a_begin_time_and_to_the_end_of_what_is_w
 def test_a_begin_time_that_is_far_is_told_by_the_calendar(zone):
     zone("UTC0")
     site = Site()
-    assert site.why(site.run(begin_s=site.now_s + 5 * 86400)) == "Job 1 is not to begin before 2030-03-22 17:47 UTC."
+    assert (
+        site.why(site.run(begin_s=site.now_s + 5 * 86400))
+        == "Job 1 is not eligible to start before 2030-03-22 17:47 UTC."
+    )
 
 
 def swf(*jobs):
@@ -232,7 +237,7 @@ def test_a_small_job_that_waits_among_idle_cpus_is_said_to_want_a_node_for_itsel
     site = Site()
     first = site.run(1)
     node = site.cluster.jobs[first].node_names[0]
-    assert f", on {node}, beside no other job" in site.why(site.run(1, required_nodes=node, exclusive=0))
+    assert f", on {node}, with exclusive use of its nodes" in site.why(site.run(1, required_nodes=node, exclusive=0))
 
 
 @pytest.mark.parametrize(("left", "count"), [("sim:1", 1), ("other:2", 0)])
@@ -242,7 +247,8 @@ def test_a_job_is_told_that_its_licenses_have_become_too_few(left, count):
     site.cluster = site.cluster.with_(settings=site.cluster.settings.with_(licenses=left))
     site.wait()
     assert (
-        site.why(job) == f"Job 1 cannot start as it is: it asks for the licenses sim:2, and there are {count} of sim."
+        site.why(job)
+        == f"Job 1 cannot start as requested: it needs the licenses sim:2, but the cluster has {count} of license sim."
     )
 
 
@@ -253,10 +259,14 @@ TREE = (*LEAVES, Switch("top", 1, "n[1-4]", "a,b"))
 @pytest.mark.parametrize(
     ("switches", "asked", "said"),
     [
-        (LEAVES, {}, "400 MiB, on nodes that a switch connects"),
-        (TREE, {"req_switch": 1, "wait_for_switch_s": 3000}, "400 MiB, below 1 of the leaf switches"),
-        (tuple(each.with_(block_size=2) for each in LEAVES), {}, "400 MiB, in as few blocks as can hold it"),
-        (TREE, {"exclusive": 0, "min_nodes": 3}, "beside no other job; "),
+        (LEAVES, {}, "400 MiB of memory, on nodes that share a switch"),
+        (TREE, {"req_switch": 1, "wait_for_switch_s": 3000}, "400 MiB of memory, on at most 1 of the leaf switches"),
+        (
+            tuple(each.with_(block_size=2) for each in LEAVES),
+            {},
+            "400 MiB of memory, in as few topology blocks as possible",
+        ),
+        (TREE, {"exclusive": 0, "min_nodes": 3}, "with exclusive use of its nodes; "),
     ],
 )
 def test_a_job_that_waits_beside_idle_nodes_is_told_of_the_topology(switches, asked, said):

@@ -29,7 +29,7 @@ def test_jobs_of_one_pass_get_the_first_that_is_left_and_the_last_one_what_comes
     jobs = [site.submit(licenses="a:2|b") for _ in range(3)]
     site.wait()
     assert held(site, *jobs) == ["a:2", "b", "Licenses"]
-    assert "waits for the licenses a:2|b, with 0 of a, 0 of b not in use" in site.why(jobs[2])
+    assert "is waiting for the licenses a:2|b (unused: 0 of a, 0 of b)" in site.why(jobs[2])
     site.cancel(jobs[1])
     assert held(site, jobs[2]) == ["b"]
 

@@ -48,7 +48,7 @@ def test_the_recipes_work_together_and_are_explained(office):
     office.does(SHELL + "job one -p quick; job two -p quick; job usual -t 30", "alice")
     shows(office, "queue", "usual RUNNING")
     shows(office, "queue", "spare PENDING")
-    shows(office, "flurm why $(id_of two)", "QOS quick has MaxJobsPerUser=1, with 1 taken", "alice")
+    shows(office, "flurm why $(id_of two)", "QOS quick has the limit MaxJobsPerUser=1, with 1 already used", "alice")
     assert "belongs to another user" in office.tries(SHELL + "flurm why $(id_of two)", "bob").stderr
     assert "0.600000" in office.does("sshare -A physics") and "FAIRSHARE" in office.does("sprio")
     names = [line.split()[5] for line in office.does(f"{OWN} plan --days 7").splitlines() if line[0].isdigit()]

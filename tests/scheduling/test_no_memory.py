@@ -19,7 +19,7 @@ def test_none_starts_on_a_node_whose_memory_is_all_given_away(mib, asked):
     first, second = site.run(memory_per_node_mib=mib), site.run(**asked)
     assert site.states(first, second) == "RUNNING PENDING"
     said = no_room(site.cluster, site.job(second), site.cluster.partitions["debug"], site.now_s)
-    assert "some memory left" in said
+    assert "on nodes with free memory" in said
     site.cancel(first)
     assert site.states(second) == "RUNNING"
 

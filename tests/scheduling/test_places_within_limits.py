@@ -103,8 +103,8 @@ def test_who_takes_all_of_a_node_gets_one_that_is_small_enough(limit, asked, wis
 def test_who_waits_for_a_node_that_is_small_enough_is_not_told_that_he_never_starts():
     site = with_a_large_node(max_tres_pj={CPU: 4})
     other, job = site.run(user=BOB, required_nodes="z"), site.run(3, max_nodes=1, exclusive=0)
-    assert "waits for smaller nodes: on those that it could have now it needs 8, and" in site.why(job)
-    assert "cannot start as it is" in site.why(site.run(3, exclusive=0, features="fast"))
+    assert "is waiting for smaller nodes: on the nodes available now it would use 8 (cpu), but" in site.why(job)
+    assert "cannot start as requested" in site.why(site.run(3, exclusive=0, features="fast"))
     site.cancel(other)
     assert site.job(job).node_names == ("z",)
 
@@ -138,10 +138,10 @@ def test_a_job_that_could_keep_a_limit_on_nodes_only_where_it_may_not_be_holds_n
 @pytest.mark.parametrize(
     ("limit", "others", "said"),
     [
-        ({"grp_tres": {CPU: 3}}, 0, "cannot start as it is: it needs 4,"),
-        ({"grp_tres": {CPU: 4}}, 1, "with 1 taken, and it needs 4 more"),
-        ({"grp_tres": {NODE: 1}}, 0, "cannot start as it is: it needs 2,"),
-        ({"grp_tres_run_mins": {CPU: 30}}, 0, "cannot start as it is: it needs 40,"),
+        ({"grp_tres": {CPU: 3}}, 0, "cannot start as requested: it needs 4 (cpu),"),
+        ({"grp_tres": {CPU: 4}}, 1, "with 1 already used, and the job needs 4 more"),
+        ({"grp_tres": {NODE: 1}}, 0, "cannot start as requested: it needs 2 (node),"),
+        ({"grp_tres_run_mins": {CPU: 30}}, 0, "cannot start as requested: it needs 40 (cpu),"),
     ],
 )
 def test_a_job_is_not_told_to_wait_for_what_its_own_first_part_would_take(limit, others, said):
@@ -161,7 +161,7 @@ def test_parts_that_wait_for_smaller_nodes_are_told_so():
     part = c.SubmitJob(spec_of(exclusive=0, excluded_nodes="z"), now_s=site.now_s)
     job = site.do(part.with_(followers=(c.SubmitJob(spec_of(), now_s=site.now_s),))).job_id
     site.wait()
-    assert "waits for smaller nodes" in site.why(job)
+    assert "is waiting for smaller nodes" in site.why(job)
     site.cancel(others[0])
     assert site.states(job) == "RUNNING"
 

@@ -120,8 +120,10 @@ def test_in_its_grace_time_a_job_is_told_once_and_no_further_one_is_picked(line,
     site.do(c.UpdateJob(0, Target(goes), {"time_limit_min": 99}, now_s=site.now_s))
     site.wait(89)
     assert [each.signal for each in site.effects if isinstance(each, SignalJob)] == [signal.SIGCONT, told]
-    assert site.why(high).startswith("Job 3 starts as soon as the nodes are rid of 1 job told to leave; it is expected")
-    assert site.why(goes) == "Job 2 is preempted, and may run for another 1 second."
+    assert site.why(high).startswith(
+        "Job 3 is waiting for 1 job to finish terminating on the nodes that it needs; it is expected"
+    )
+    assert site.why(goes) == "Job 2 is being preempted and may run for another 1 second."
     site.wait(1)
     assert site.states(stays, goes, high) == "RUNNING PREEMPTED RUNNING"
 

@@ -139,7 +139,7 @@ def test_a_job_that_is_left_waiting_on_an_idle_cluster_is_told_that_it_cannot_st
         site.run(chance.choice((1, 4, 8)), chance.choice((10, 30)), **chance.choice(wishes) | chance.choice(wishes))
     site.wait(10 * 3600)
     assert not site.cluster.active
-    assert [said for said in map(site.why, site.cluster.pending) if "cannot start as it is" not in said] == []
+    assert [said for said in map(site.why, site.cluster.pending) if "cannot start as requested" not in said] == []
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ def before_maintenance(policy):
 def test_it_is_told_of_the_reservation_and_starts_at_its_end():
     site, job = before_maintenance(Backfill)
     assert site.reason(job) == "ReqNodeNotAvail, Reserved for maintenance"
-    assert f"starts with {job}+1, which would run into reservation r" in site.why(job)
+    assert f"must start together with component {job}+1, which would overlap reservation r" in site.why(job)
     assert site.plan.verdicts[job].start_s == site.now_s + 4800
     site.wait(4801)
     assert site.states(job, job + 1) == "RUNNING RUNNING"
@@ -57,5 +57,5 @@ def test_nodes_out_of_service_that_a_part_needs_are_named():
     site = Site("NodeName=n3 CPUs=2 RealMemory=1000")
     site.cluster = put_node(site.cluster, site.cluster.nodes["n3"].with_(state=NodeState.DOWN))
     job = run_parts(site, {}, {"required_nodes": "n3"})
-    assert f"starts with {job}+1, which needs nodes that are out of service: n3" in site.why(job)
+    assert f"must start together with component {job}+1, which needs nodes that are out of service: n3" in site.why(job)
     assert site.states(site.run()) == "RUNNING"

@@ -44,24 +44,30 @@ def with_parts(site, first, second, **of_second):
 @pytest.mark.parametrize(
     ("asked", "said"),
     [
-        ({"memory_per_node_mib": 500}, "1 CPU and 500 MiB (400 free beside idle CPUs, at most 200 on a node)"),
-        ({"memory_per_cpu_mib": 300}, "1 CPU and 300 MiB (400 free beside idle CPUs, at most 200 on a node)"),
-        ({"memory_per_node_mib": 0}, "1 CPU and all memory of its nodes"),
-        ({"cpus_per_task": 2, "min_cpus": 2}, "2 CPUs and 200 MiB, with 2 CPUs together for each task"),
-        ({"num_tasks": 2, "min_cpus": 2, "excluded_nodes": "n1"}, "2 CPUs and 200 MiB, not on n1"),
+        (
+            {"memory_per_node_mib": 500},
+            "1 CPU and 500 MiB of memory (400 MiB free on nodes with idle CPUs, at most 200 MiB on one node)",
+        ),
+        (
+            {"memory_per_cpu_mib": 300},
+            "1 CPU and 300 MiB of memory (400 MiB free on nodes with idle CPUs, at most 200 MiB on one node)",
+        ),
+        ({"memory_per_node_mib": 0}, "1 CPU and all the memory of its nodes"),
+        ({"cpus_per_task": 2, "min_cpus": 2}, "2 CPUs and 200 MiB of memory, with 2 CPUs per task"),
+        ({"num_tasks": 2, "min_cpus": 2, "excluded_nodes": "n1"}, "2 CPUs and 200 MiB of memory, not on n1"),
     ],
 )
 def test_a_job_that_waits_beside_enough_idle_cpus_is_told_what_else_it_lacks(asked, said):
     site = Site()
     site.run(2, min_nodes=2, memory_per_node_mib=800)
-    assert f"waits for {said};" in site.why(site.run(**asked))
+    assert f"is waiting for {said};" in site.why(site.run(**asked))
 
 
 @pytest.mark.parametrize(
     ("cpus", "cards", "asked", "said"),
     [
-        (2, (0, 2), 1, "1 gres/gpu (2 idle, 0 of them beside idle CPUs)"),
-        (1, (1, 1), 2, "2 gres/gpu (2 idle, at most 1 on a node)"),
+        (2, (0, 2), 1, "1 gres/gpu (2 idle, 0 of them on nodes with idle CPUs)"),
+        (1, (1, 1), 2, "2 gres/gpu (2 idle, at most 1 on one node)"),
         (1, (2, 2), 1, "1 gres/gpu (0 idle)"),
     ],
 )
@@ -69,7 +75,7 @@ def test_a_job_that_waits_beside_enough_idle_cards_is_told_why_they_do_not_do(cp
     site = with_cards()
     site.run(cpus, required_nodes="g1", tres_per_node=f"gres/gpu:{cards[0]}")
     site.run(required_nodes="g2", tres_per_node=f"gres/gpu:{cards[1]}")
-    assert f"waits for {said}, 1 CPU" in site.why(site.run(tres_per_node=f"gres/gpu:{asked}"))
+    assert f"is waiting for {said}, 1 CPU" in site.why(site.run(tres_per_node=f"gres/gpu:{asked}"))
 
 
 ONE_CARD, TWO_CARDS = {"tres_per_job": "gres/gpu:1"}, {"tres_per_job": "gres/gpu:2"}
@@ -78,14 +84,29 @@ ONE_CARD, TWO_CARDS = {"tres_per_job": "gres/gpu:1"}, {"tres_per_job": "gres/gpu
 @pytest.mark.parametrize(
     ("asked", "said"),
     [
-        (ONE_CARD | {"memory_per_node_mib": 500}, "500 MiB (400 free beside idle CPUs, at most 200 on a node)"),
-        ({"features": "new", "memory_per_node_mib": 500}, "500 MiB (400 free beside idle CPUs, at most 200 on a node)"),
-        ({"required_nodes": "g1", "memory_per_node_mib": 500}, "500 MiB (200 free beside idle CPUs)"),
+        (
+            ONE_CARD | {"memory_per_node_mib": 500},
+            "500 MiB of memory (400 MiB free on nodes with idle CPUs, at most 200 MiB on one node)",
+        ),
+        (
+            {"features": "new", "memory_per_node_mib": 500},
+            "500 MiB of memory (400 MiB free on nodes with idle CPUs, at most 200 MiB on one node)",
+        ),
+        (
+            {"required_nodes": "g1", "memory_per_node_mib": 500},
+            "500 MiB of memory (200 MiB free on nodes with idle CPUs)",
+        ),
         (TWO_CARDS | {"excluded_nodes": "g1"}, "2 gres/gpu (1 idle)"),
-        (TWO_CARDS | {"max_nodes": 1}, "2 gres/gpu (2 idle, at most 1 on a node)"),
-        (TWO_CARDS | {"num_tasks": 1}, "2 gres/gpu (2 idle, at most 1 on a node)"),
-        (ONE_CARD | {"cpus_per_tres": "gres/gpu:2"}, "6 of 8 CPUs in service are idle (2 on nodes that suit it)"),
-        (ONE_CARD | {"cpus_per_tres": "gres/gpu:2"}, "(2 idle, 0 of them beside enough idle CPUs), 2 CPUs and 200 MiB"),
+        (TWO_CARDS | {"max_nodes": 1}, "2 gres/gpu (2 idle, at most 1 on one node)"),
+        (TWO_CARDS | {"num_tasks": 1}, "2 gres/gpu (2 idle, at most 1 on one node)"),
+        (
+            ONE_CARD | {"cpus_per_tres": "gres/gpu:2"},
+            "6 of 8 CPUs in service are idle (2 on nodes that match the request)",
+        ),
+        (
+            ONE_CARD | {"cpus_per_tres": "gres/gpu:2"},
+            "(2 idle, 0 of them on nodes with enough idle CPUs), 2 CPUs and 200 MiB of memory",
+        ),
     ],
 )
 def test_what_is_idle_where_a_job_cannot_use_it_is_not_told_as_free_for_it(asked, said):
@@ -97,7 +118,9 @@ def test_what_is_idle_where_a_job_cannot_use_it_is_not_told_as_free_for_it(asked
 def test_the_cpus_that_come_with_a_card_by_default_are_told():
     site = with_cards("DefCpuPerGPU=2")
     site.run(2, min_nodes=2, features="new")
-    assert "(4 idle, 0 of them beside enough idle CPUs), 2 CPUs and 200 MiB" in site.why(site.run(**ONE_CARD))
+    assert "(4 idle, 0 of them on nodes with enough idle CPUs), 2 CPUs and 200 MiB of memory" in site.why(
+        site.run(**ONE_CARD)
+    )
 
 
 def test_a_job_whose_node_was_deleted_since_the_last_pass_is_told_so():
@@ -125,7 +148,7 @@ def test_a_job_is_told_which_of_the_nodes_that_it_names_are_gone(change, said, c
     job = site.run(cpus, required_nodes=named, min_nodes=nodes, begin_s=site.now_s + 60)
     site.do(change.with_(now_s=site.now_s))
     site.wait(60)
-    assert site.why(job) == f"Job {job} cannot start as it is: it asks for {gone}, which {said}."
+    assert site.why(job) == f"Job {job} cannot start as requested: it requires {gone}, which {said}."
 
 
 @pytest.mark.parametrize("named", ["n[1-2]", "ALL"])
@@ -134,7 +157,7 @@ def test_a_job_that_lacks_something_else_is_not_told_of_the_nodes_that_it_names(
     job = site.run(4, required_nodes=named, min_nodes=2, begin_s=site.now_s + 60)
     site.do(c.UpdatePartition(0, "debug", changes={"max_cpus_per_node": 1}, now_s=site.now_s))
     site.wait(60)
-    assert site.why(job).endswith("it asks for 4 CPUs, and partition debug gives 2.")
+    assert site.why(job).endswith("it needs 4 CPUs, but partition debug provides at most 2.")
 
 
 def test_idle_cpus_are_told_to_be_reserved_and_a_job_in_a_reservation_is_told_of_its_own():
@@ -143,25 +166,25 @@ def test_idle_cpus_are_told_to_be_reserved_and_a_job_in_a_reservation_is_told_of
     outside, waiting = site.run(2), site.run()
     assert "2 of 4 CPUs in service are idle (2 on reserved nodes)" in site.why(waiting)
     site.cancel(waiting), site.cancel(outside), site.run(2, reservation="r")
-    assert "is next in reservation r, on whose nodes 0 of 2 CPUs" in site.why(site.run(reservation="r"))
+    assert "is next to start in reservation r, where 0 of 2 CPUs" in site.why(site.run(reservation="r"))
 
 
 def test_licenses_that_nobody_uses_are_told_to_be_reserved():
     site = Site("Licenses=sim:2")
     site.reserve(nodes="n2", plain={"licenses": "sim:2"})
-    assert site.why(site.run(licenses="sim")).endswith("with 2 of sim not in use, of which reservations keep too many.")
+    assert site.why(site.run(licenses="sim")).endswith("(unused: 2 of sim); too many of them are reserved.")
 
 
 def test_the_first_of_a_partition_is_told_that_another_partition_goes_before():
     site = Site(SHORT)
     site.run(1, 5, required_nodes="n2"), site.run(4)
-    assert "jobs of other partitions come first on these nodes" in site.why(site.run(partition="short"))
+    assert "jobs in other partitions have priority on these nodes" in site.why(site.run(partition="short"))
 
 
 def test_a_job_with_several_partitions_is_told_of_the_one_in_which_it_has_its_turn():
     site = Site(SHORT)
     site.run(4)
-    assert "is next in partition debug," in site.why(site.run(1, 60, partitions=("short", "debug")))
+    assert "is next to start in partition debug," in site.why(site.run(1, 60, partitions=("short", "debug")))
     assert "behind 1 job in partition debug" in site.why(site.run())
 
 
@@ -170,7 +193,7 @@ def test_a_job_with_several_partitions_is_told_its_earliest_start(partitions):
     site = Site("PartitionName=one Nodes=n1", "PartitionName=two Nodes=n2")
     site.run(2, 30, partition="one"), site.run(2, 10, partition="two")
     job, expected_s = site.run(partitions=partitions), site.now_s + 600
-    assert site.plan.verdicts[job].start_s == expected_s and "is next in partition two," in site.why(job)
+    assert site.plan.verdicts[job].start_s == expected_s and "is next to start in partition two," in site.why(job)
     site.wait(600)
     assert (site.states(job), site.job(job).start_s) == ("RUNNING", expected_s)
 
@@ -189,8 +212,11 @@ def test_no_start_is_promised_in_a_reservation_that_is_over_by_then(are_parts):
 def test_a_part_is_not_blamed_for_what_another_asks():
     site = Site(SHORT)
     first = with_parts(site, spec_of(), spec_of(1, 60, partition="short"))
-    cause = "cannot start as it is: it asks for 60 minutes, and partition short allows 15 minutes."
-    assert [site.why(first), site.why(first + 1)] == [f"Job 1+0 starts with 1+1, which {cause}", f"Job 1+1 {cause}"]
+    cause = "cannot start as requested: it needs 60 minutes, but partition short allows at most 15 minutes."
+    assert [site.why(first), site.why(first + 1)] == [
+        f"Job 1+0 must start together with component 1+1, which {cause}",
+        f"Job 1+1 {cause}",
+    ]
     told = site.job(first).with_(reason=site.reason(first))
     assert why(site.cluster, told, {}, site.now_s) == "Job 1+0 waits: PartitionTimeLimit."
 
@@ -198,14 +224,17 @@ def test_a_part_is_not_blamed_for_what_another_asks():
 def test_a_part_is_told_that_another_is_held():
     site = Site()
     first = with_parts(site, spec_of(), spec_of(), hold=True)
-    assert site.why(first) == "Job 1+0 starts with 1+1, which is held by the user: `scontrol release 1` lets it go."
+    assert site.why(first) == (
+        "Job 1+0 must start together with component 1+1, which is held by the user; release it "
+        "with `scontrol release 1`."
+    )
 
 
 def test_parts_wait_together_and_count_as_one_job():
     site = Site()
     site.run(2)
     first, second = (with_parts(site, spec_of(1), spec_of(2)) for _ in range(2))
-    assert ", and for room for its other parts at the same time" in site.why(first)
+    assert ", and for resources for its other components at the same time" in site.why(first)
     assert "behind 1 job in" in site.why(second + 1)
     assert [row["job"] for row in timetable(site.cluster, site.now_s, 1, ())["rows"]][1:3] == ["2+0", "2+1"]
 
@@ -214,14 +243,14 @@ def test_the_owner_is_not_told_to_release_what_an_administrator_holds():
     site = Site()
     job = site.submit()
     site.do(c.UpdateJob(0, Target(job), priority=0, now_s=site.now_s))
-    assert site.why(job) == "Job 1 is held by the admin: `scontrol release 1` by an operator lets it go."
+    assert site.why(job) == "Job 1 is held by the admin; an operator can release it with `scontrol release 1`."
 
 
 def test_a_singleton_is_told_what_that_means():
     site = Site()
     site.run()
     job = site.do(c.SubmitJob(spec_of(), dependencies=parse("singleton"), now_s=site.now_s)).job_id
-    assert site.why(job).endswith("singleton(unfulfilled); jobs of one user and one name run one after the other.")
+    assert site.why(job).endswith("singleton(unfulfilled); jobs with the same user and job name run one at a time.")
 
 
 def test_who_waits_in_vain_is_told_the_ways_out():
@@ -229,27 +258,31 @@ def test_who_waits_in_vain_is_told_the_ways_out():
     first = site.run()
     job = site.do(c.SubmitJob(spec_of(), dependencies=parse(f"afterok:{first}"), now_s=site.now_s)).job_id
     site.cancel(first)
-    assert site.why(job).endswith("(failed); cancel it, or let it go with `scontrol update job=2 dependency=`.")
+    assert site.why(job).endswith(
+        "(failed); cancel the job, or clear the dependency with `scontrol update job=2 dependency=`."
+    )
 
 
 @pytest.mark.parametrize(
     ("asked", "said"),
     [
-        ({"cpus": 9}, "it asks for 9 CPUs, and partition debug gives 4"),
-        ({"cpus": 3, "min_nodes": 3, "max_nodes": 5}, "it asks for 3 to 5 nodes, and partition debug gives 1 to 2"),
+        ({"cpus": 9}, "it needs 9 CPUs, but partition debug provides at most 4"),
+        ({"cpus": 3, "min_nodes": 3, "max_nodes": 5}, "it needs 3 to 5 nodes, but partition debug allows 1 to 2"),
         ({"minutes": 200}, "it needs 200 minutes, and alice in account physics has MaxWall=100 minutes"),
     ],
 )
 def test_too_large_a_job_is_told_both_figures(asked, said):
     site = Site("AccountingStorageEnforce=limits")
     site.limit("physics", "alice", max_wall_pj=100)
-    assert site.why(site.run(**asked)) == f"Job 1 cannot start as it is: {said}."
+    assert site.why(site.run(**asked)) == f"Job 1 cannot start as requested: {said}."
 
 
 def test_no_start_is_promised_behind_a_reservation_that_floats():
     site = Site()
     site.reserve(in_s=1800, flags="TIME_FLOAT", nodes="ALL")
-    assert site.why(site.run(1, 31)).endswith("r, which stays 30 minutes ahead (--time=30 would end before).")
+    assert site.why(site.run(1, 31)).endswith(
+        "r, which always starts 30 minutes from now (with --time=30 the job would end before the reservation starts)."
+    )
 
 
 def test_licenses_that_no_job_holds_are_told_to_be_in_use_elsewhere():
@@ -262,14 +295,14 @@ def test_licenses_that_no_job_holds_are_told_to_be_in_use_elsewhere():
 def test_nobody_waits_for_memory_where_it_is_not_counted(memory_mib):
     site = Site("SelectTypeParameters=CR_CPU")
     site.run(4)
-    assert "waits for 1 CPU;" in site.why(site.run(memory_per_node_mib=memory_mib))
+    assert "is waiting for 1 CPU;" in site.why(site.run(memory_per_node_mib=memory_mib))
 
 
 @pytest.mark.parametrize("partitions", [("old", "debug"), ("debug", "old")])
 def test_a_partition_that_is_down_is_not_blamed_where_an_open_one_has_a_cause(partitions):
     site = Site(SHORT, "PartitionName=old Nodes=n1 State=DOWN", "Licenses=a")
     site.run(licenses="a")
-    assert "waits for the licenses a" in site.why(site.run(licenses="a", partitions=partitions))
+    assert "is waiting for the licenses a" in site.why(site.run(licenses="a", partitions=partitions))
     assert "partition old is down" in site.why(site.run(1, 60, partitions=("short", "old")))
 
 
@@ -277,7 +310,7 @@ def test_a_start_is_not_foretold_by_the_end_of_a_job_that_has_none():
     site = Site()
     site.run(2, UNLIMITED), site.run(2, 30)
     wide = site.run(4)
-    assert site.why(wide).endswith("MiB; nobody knows when it starts: a job in its way has no time limit.")
+    assert site.why(wide).endswith("memory; its start time is unknown because a job ahead of it has no time limit.")
     site.cancel(wide)
     assert "it is expected to start at 2030-03-1" in site.why(site.run(2))
 
@@ -295,20 +328,20 @@ def test_a_start_that_is_too_late_for_the_deadline_is_not_promised(minutes, leas
 def test_a_job_with_a_least_time_is_told_to_lower_that_to_get_before_a_reservation():
     site = Site()
     site.reserve(in_s=1800, flags="MAINT", nodes="ALL")
-    assert "(--time-min=30 would end before)" in site.why(site.run(1, 50, time_min_min=40))
+    assert "(with --time-min=30 the job would end before" in site.why(site.run(1, 50, time_min_min=40))
 
 
 @pytest.mark.parametrize(
     ("limit", "asked", "said"),
     [
-        ({"max_wall_pj": 20}, {"minutes": 30}, "cannot start as it is: it needs 30 minutes"),
-        ({"max_wall_pj": 20}, {"minutes": 30, "time_min_min": 5}, "cannot start as it is: it needs 30 minutes"),
-        ({"max_wall_pj": 20}, {"minutes": 20}, "waits because"),
-        ({"max_tres_pj": {CPU: 2}}, {"cpus": 3}, "cannot start as it is: it needs 3,"),
-        ({"grp_tres": {CPU: 3}}, {"min_nodes": 2, "exclusive": 0}, "cannot start as it is: it needs 4,"),
-        ({"grp_tres": {CPU: 3}}, {"exclusive": 0}, "waits because"),
-        ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30}, "cannot start as it is: it needs 30,"),
-        ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30, "time_min_min": 5}, "waits because"),
+        ({"max_wall_pj": 20}, {"minutes": 30}, "cannot start as requested: it needs 30 minutes"),
+        ({"max_wall_pj": 20}, {"minutes": 30, "time_min_min": 5}, "cannot start as requested: it needs 30 minutes"),
+        ({"max_wall_pj": 20}, {"minutes": 20}, "is pending because"),
+        ({"max_tres_pj": {CPU: 2}}, {"cpus": 3}, "cannot start as requested: it needs 3 (cpu),"),
+        ({"grp_tres": {CPU: 3}}, {"min_nodes": 2, "exclusive": 0}, "cannot start as requested: it needs 4 (cpu),"),
+        ({"grp_tres": {CPU: 3}}, {"exclusive": 0}, "is pending because"),
+        ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30}, "cannot start as requested: it needs 30 (cpu),"),
+        ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30, "time_min_min": 5}, "is pending because"),
     ],
 )
 def test_a_limit_that_will_pass_does_not_hide_one_that_stays(limit, asked, said):
@@ -317,14 +350,14 @@ def test_a_limit_that_will_pass_does_not_hide_one_that_stays(limit, asked, said)
     first, job = site.run(), site.run(**asked)
     assert site.why(job).startswith(f"Job {job} {said}")
     site.cancel(first)
-    assert site.states(job) == ("RUNNING" if said == "waits because" else "PENDING")
+    assert site.states(job) == ("RUNNING" if said == "is pending because" else "PENDING")
 
 
 def test_a_job_that_can_do_with_less_time_is_not_told_that_it_never_fits_the_minutes_of_its_group():
     site = Site("AccountingStorageEnforce=limits")
     site.limit("physics", grp_tres_run_mins={CPU: 30})
     site.run(1, 28)
-    assert "with 28 taken, and it needs 5 more" in site.why(site.run(1, 60, time_min_min=5))
+    assert "with 28 already used, and the job needs 5 more" in site.why(site.run(1, 60, time_min_min=5))
 
 
 def test_a_part_with_several_partitions_is_told_of_one_in_which_it_can_run():
@@ -334,7 +367,7 @@ def test_a_part_with_several_partitions_is_told_of_one_in_which_it_can_run():
     part = c.SubmitJob(spec_of(1, 60, partitions=("short", "debug")), now_s=site.now_s)
     job = site.do(part.with_(followers=(part,))).job_id
     site.wait()
-    assert "waits because" in site.why(job)
+    assert "is pending because" in site.why(job)
 
 
 def test_a_limit_of_the_partition_that_has_its_node_tells_more_than_that_another_lacks_it():
@@ -354,8 +387,10 @@ def test_a_job_that_was_requeued_is_told_so():
     delayed, special = site.run(), site.run()
     site.do(c.RequeueJob(0, Target(delayed), now_s=site.now_s))
     site.do(c.RequeueJob(0, Target(special), hold=True, special_exit=True, now_s=site.now_s))
-    assert site.why(delayed).startswith("Job 1 was requeued, and is not to begin for another ")
-    assert site.why(special).startswith("Job 2 is held since its last run has ended (SPECIAL_EXIT): `scontrol release")
+    assert site.why(delayed).startswith("Job 1 was requeued and is not eligible to start for another ")
+    assert site.why(special).startswith(
+        "Job 2 is held because its previous run ended in state SPECIAL_EXIT; release it with `scontrol release"
+    )
 
 
 def test_a_node_that_is_powering_down_is_not_called_out_of_service():
@@ -363,7 +398,7 @@ def test_a_node_that_is_powering_down_is_not_called_out_of_service():
     site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="power_down"))
     site.do(c.LookAtPower(now_s=site.now_s))
     job = site.run(required_nodes="n1")
-    assert site.why(job) == "Job 1 needs nodes that are powering down, and can be powered up after that: n1."
+    assert site.why(job) == "Job 1 needs nodes that must finish powering down before they can be powered up again: n1."
     site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="drain", reason="fan"))
     site.wait()
     assert site.why(job) == "Job 1 needs nodes that are out of service: n1."
@@ -398,17 +433,18 @@ def test_a_job_that_has_its_nodes_and_does_not_work_is_told_why():
     stopped, early = site.run(), changed(site, site.run(), preparing=1)
     site.do(c.KillJob(0, Target(stopped), signal.SIGSTOP, now_s=site.now_s))
     assert (
-        site.why(stopped) == "Job 1 is stopped by a signal, and its time runs on: `scancel -f -s CONT 1` lets it go on."
+        site.why(stopped)
+        == "Job 1 was stopped by a signal, but its time limit still applies; resume it with `scancel -f -s CONT 1`."
     )
     assert observed(site, stopped) == ["STOPPED", "n1"]
-    assert site.why(early) == "Job 2 has its nodes, and waits until their Prolog is over."
+    assert site.why(early) == "Job 2 is waiting for the Prolog to finish on its allocated nodes."
 
 
 def test_a_requeued_job_whose_last_run_is_being_cleared_away_waits():
     site = Site()
     job = site.run()
     site.cluster = apply(site.cluster, c.RequeueJob(0, Target(job), now_s=site.now_s)).cluster
-    assert site.why(job) == "Job 1 was requeued, and waits until its last run is cleared away on n1."
+    assert site.why(job) == "Job 1 was requeued and is waiting for its previous run to be cleaned up on n1."
     assert observed(site, job) == ["COMPLETING", "n1"]
 
 
@@ -417,7 +453,12 @@ def test_a_requeued_job_whose_data_are_staged_out_does_not_wait_for_room():
     job = site.run()
     site.do(c.RequeueJob(0, Target(job), now_s=site.now_s))
     site.do(c.EpilogDone(job, "n1", now_s=site.now_s))
-    assert debug_job(site, job).count("was requeued, and waits until the data of its last run are staged out") == 1
+    assert (
+        debug_job(site, job).count(
+            "was requeued and is waiting for the burst buffer data of its previous run to be staged out"
+        )
+        == 1
+    )
 
 
 def test_a_job_of_a_cluster_that_is_inactive_in_its_federation_is_told_so():
@@ -428,7 +469,7 @@ def test_a_job_of_a_cluster_that_is_inactive_in_its_federation_is_told_so():
     assert debug_job(league.a, job).endswith("cannot start on this cluster, which is INACTIVE in its federation.")
 
 
-@pytest.mark.parametrize(("next_state", "said"), [(None, "reboot first"), ("down", "are out of service")])
+@pytest.mark.parametrize(("next_state", "said"), [(None, "must reboot first"), ("down", "are out of service")])
 def test_a_node_that_reboots_is_called_out_of_service_only_if_it_stays_so(next_state, said):
     site = Site()
     site.run(required_nodes="n1")
@@ -443,7 +484,7 @@ def test_debug_job_expects_no_start_that_why_does_not(minutes, deadline_in_s):
     site = Site()
     site.run(4, minutes)
     job = site.run(deadline_s=deadline_in_s and site.now_s + deadline_in_s)
-    assert debug_job(site, job).endswith("The next pass lets it wait (Resources).")
+    assert debug_job(site, job).endswith("The next scheduling cycle will leave the job pending (Resources).")
 
 
 def test_the_observer_names_the_limit_as_squeue_does():

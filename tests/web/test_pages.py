@@ -150,7 +150,7 @@ def test_an_address_that_means_nothing_is_answered_in_words(stranger, path, stat
 def test_a_job_tells_what_it_has_or_why_it_waits(stranger, busy):
     jobs = busy.cluster.jobs.values()
     first = max((job for job in jobs if job.is_pending and job.partition == "batch"), key=lambda job: job.priority)
-    assert f"Job {first.id} is next in partition batch" in stranger.get(f"/jobs/{first.id}").text
+    assert f"Job {first.id} is next to start in partition batch" in stranger.get(f"/jobs/{first.id}").text
     assert "Job 61_[0-99] is held by the user" in stranger.get("/jobs/61_7").text
     training = next(job for job in jobs if job.partition == "gpu" and job.allocation)
     held = f"Nodes {training.batch_host} CPUs 8 Memory 64 GiB GPUs {len(training.allocation.gres)}"
@@ -356,7 +356,7 @@ def test_a_job_whose_nodes_are_powering_up_tells_so(stage):
     site = Cloud()
     job = site.place("c1")
     stage.show(site)
-    assert "waits until they are powered up" in Visitor(stage.port).get(f"/jobs/{job}").text
+    assert "is waiting for its allocated nodes to be powered up" in Visitor(stage.port).get(f"/jobs/{job}").text
 
 
 def test_a_job_that_is_requeued_and_held_is_not_expected(stage):
@@ -386,7 +386,7 @@ def test_what_a_node_tells_in_place_of_a_status_is_no_signal(stage, status, said
     [
         (c.UpdateNode(0, "n1", "down", "fan", now_s=1000), "It has ended: a node has failed"),
         (c.ExpireJobs((1,), now_s=1000), "It has ended: its time was up"),
-        (c.KillJob(0, Target(1), 19, now_s=1000), "is stopped by a signal"),
+        (c.KillJob(0, Target(1), 19, now_s=1000), "was stopped by a signal"),
     ],
 )
 def test_a_job_that_is_ended_or_stopped_from_outside_is_given_no_exit_status(stage, cause, said):
@@ -405,4 +405,4 @@ def test_a_job_whose_data_could_not_be_staged_out_tells_so(stage):
     site.do(c.EpilogDone(job, "n1", now_s=site.now_s))
     site.answer(job, failure="full")
     stage.show(site)
-    assert "its data could not be staged out" in Visitor(stage.port).get(f"/jobs/{job}").text
+    assert "its burst buffer data could not be staged out" in Visitor(stage.port).get(f"/jobs/{job}").text

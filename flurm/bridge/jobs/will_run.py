@@ -47,7 +47,7 @@ def why_for(job: Job, context: Context) -> str:
         or (verdict.blocks and rights.hides(context, PrivateData.JOBS))
     )
     if job.is_pending and (rights.hides(context, PrivateData.NODES) or rights.hides(context, PrivateData.PARTITIONS)):
-        return f"Job {shown_id(job)} waits: {job.reason_text or job.reason}."
+        return f"Job {shown_id(job)} is pending: {job.reason_text or job.reason}."
     return why(context.cluster, job, {} if is_private else context.verdicts, context.now_s)
 
 

@@ -151,7 +151,7 @@ def matching(expression: "Expression | str | None", masks: Mapping[str, int]) ->
             for part, is_either in zip(parts, are_either, strict=True):
                 nodes = (or_ if is_either else and_)(nodes, matching(part, masks))
             return nodes
-    raise TypeError(f"no feature expression: {expression!r}")
+    raise TypeError(f"invalid feature expression: {expression!r}")
 
 
 def which_match(text: str, node_features: Iterable[tuple[str, ...]]) -> list[bool]:
@@ -282,7 +282,7 @@ class _Parser:
             self.advance()
             return feature
         if self.kind not in ("(", "["):
-            raise BadExpression(f"a feature is missing in {self.text!r}")
+            raise BadExpression(f"a feature name is missing in feature expression {self.text!r}")
         self.depth += 1
         if self.depth > MOST_DEPTH:
             raise BadExpression(f"feature expression {self.text[:40]!r} is nested too deeply")

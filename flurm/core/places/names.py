@@ -71,7 +71,7 @@ def split(text: str) -> list[str]:
         if not 0 <= depth <= 1:
             break
     if depth:
-        raise BadNodeList(f"brackets do not pair in {text[:40]!r}")
+        raise BadNodeList(f"unbalanced brackets in {text[:40]!r}")
     parts.append(text[start:])
     return [part.strip() for part in parts if part.strip()]
 
@@ -103,7 +103,7 @@ def _parse(text: str) -> list[_Entry]:
     for entry in map(_parse_entry, split(text)):
         entries.append(entry)
         if (total := total + entry.size) > MOST_NAMES:
-            raise BadNodeList(f"{text[:40]!r} stands for more than {MOST_NAMES} names")
+            raise BadNodeList(f"{text[:40]!r} expands to more than {MOST_NAMES} node names")
     return entries
 
 
@@ -119,7 +119,7 @@ def _parse_entry(entry: str) -> _Entry:
         elif not plain:
             raise BadNodeList(f"empty brackets in {entry[:40]!r}")
     if total > MOST_NAMES:
-        raise BadNodeList(f"{entry[:40]!r} stands for more than {MOST_NAMES} names")
+        raise BadNodeList(f"{entry[:40]!r} expands to more than {MOST_NAMES} node names")
     return _Entry(pieces, total)
 
 
@@ -128,7 +128,7 @@ def _parse_ranges(ranges: str, entry: str) -> tuple[list[_Range], int]:
     for piece in ranges.split(","):
         group.append(_parse_range(piece, entry))
         if (size := size + len(group[-1].numbers)) > MOST_NAMES:
-            raise BadNodeList(f"{entry[:40]!r} stands for more than {MOST_NAMES} names")
+            raise BadNodeList(f"{entry[:40]!r} expands to more than {MOST_NAMES} node names")
     return group, size
 
 
@@ -150,10 +150,10 @@ def _parse_range(piece: str, entry: str) -> _Range:
         or len(first) > 18
         or len(last) > 18
     ):
-        raise BadNodeList(f"{piece!r} is no number or range of numbers in {entry[:40]!r}")
+        raise BadNodeList(f"{piece!r} is not a number or a numeric range in {entry[:40]!r}")
     low, high, width = int(first), int(last), len(first)
     if high < low or high - low >= MOST_NAMES:
-        raise BadNodeList(f"range {piece!r} runs backwards or too far in {entry[:40]!r}")
+        raise BadNodeList(f"range {piece!r} is descending or too large in {entry[:40]!r}")
     return _Range(range(low, high + 1), width)
 
 

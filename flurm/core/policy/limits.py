@@ -17,15 +17,15 @@ from flurm.core.records.scheduling import Payer
 class Measure(Enum):
     """What a limit is a limit of."""
 
-    SUBMITTED = "jobs that wait or run"
-    AGEING = "jobs whose priority grows with their age"
-    HELD = "what running jobs have"
-    MINUTES_LEFT = "that, times the minutes to their limits"
-    MINUTES_SPENT = "what jobs have had, times its minutes"
-    SIZE = "what one job has"
-    SIZE_ON_A_NODE = "what it has of a node"
-    LEAST_SIZE = "what it has to have"
-    MINUTES = "its size times its time limit"
+    SUBMITTED = "number of pending and running jobs"
+    AGEING = "number of jobs accruing age priority"
+    HELD = "resources allocated to running jobs"
+    MINUTES_LEFT = "TRES-minutes remaining for running jobs"
+    MINUTES_SPENT = "TRES-minutes already used"
+    SIZE = "maximum resources per job"
+    SIZE_ON_A_NODE = "maximum resources per node of a job"
+    LEAST_SIZE = "minimum resources per job"
+    MINUTES = "TRES-minutes per job"
 
 
 class Limit(NamedTuple):
@@ -130,7 +130,7 @@ def bounds_of(
             yield Bound(limit, tres, most, group, f"QOS {each.name}", reason_of(registry, limit, tres))
     factor: Any = next((each.limits["limit_factor"] for each in qos if each.limits.get("limit_factor")), 1)
     for row in lineage:
-        whose = f"{row.user} in account {row.account}" if row.user else f"account {row.account}"
+        whose = f"user {row.user} in account {row.account}" if row.user else f"account {row.account}"
         for limit, tres, most in _open(OF_ASSOCIATIONS, row.limits, settled):
             if is_for_each := limit.name.startswith("max_"):
                 settled.add((limit.name, tres))

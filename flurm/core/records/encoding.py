@@ -34,7 +34,7 @@ def _written(value: Any) -> object:
         return value.to_bytes((value.bit_length() + 7) // 8, "little")
     if isinstance(value, Map):
         return sorted(value.items())
-    raise NotImplementedError(f"a {type(value).__name__} cannot be written down")
+    raise NotImplementedError(f"cannot serialize a value of type {type(value).__name__}")
 
 
 def _read(kind: type, value: Any) -> Any:
@@ -46,7 +46,7 @@ def _read(kind: type, value: Any) -> Any:
         return as_mask(int.from_bytes(value, "little"))
     if isinstance(value, int) and value >= 0:
         return as_mask(value)
-    raise ValueError(f"expected a set's bits, found {value!r:.40}")
+    raise ValueError(f"expected a set encoded as a bitmask, found {value!r:.40}")
 
 
 def _number(value: Any) -> object:
@@ -54,4 +54,4 @@ def _number(value: Any) -> object:
         return int(value)
     if isinstance(value, Map):
         return dict(value)
-    raise NotImplementedError(f"a {type(value).__name__} has no plain form")
+    raise NotImplementedError(f"cannot convert a value of type {type(value).__name__} to built-in types")
