@@ -81,7 +81,7 @@ class Asker:
         elif connected is not None:
             holder = Identity(connected.uid, connected.gid)
         else:
-            raise NoCredential("no token: `flurm scontrol token` gives one")
+            raise NoCredential("the request has no authentication token; create one with `flurm scontrol token`")
         peer = THIS_HOST if connected is not None or request.client is None else request.client
         return cls(system, authority.admit(authority.speaker(holder, named)), (peer[0], peer[1]))
 
@@ -110,7 +110,9 @@ class Asker:
             _turns.set(turns := WeakValueDictionary())
         his = turns.setdefault(self.uid, anyio.Semaphore(AT_ONCE))
         if his.statistics().tasks_waiting >= MOST_WAITING:
-            raise TurnedDown(errno.EAGAIN, f"{MOST_WAITING} of your requests wait already: ask again in a moment")
+            raise TurnedDown(
+                errno.EAGAIN, f"too many concurrent requests: you already have {MOST_WAITING} queued; try again shortly"
+            )
         return his
 
     async def throttle(self, request: str) -> None:
@@ -146,7 +148,7 @@ class Asker:
             raise TurnedDown(number, getattr(body, "err_msg", None))
         if isinstance(body, Reroute):
             there = body.working_cluster_rec.name
-            raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, f"That is for {there} to do, another cluster: ask there")
+            raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, f"This request must be sent to cluster {there}")
         if body is None:
             raise TurnedDown(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         return body

@@ -24,7 +24,7 @@ def routes(system: ControllerSystem) -> list[Route]:
         name = request.path_params["name"]
         victim = next((each for each in system.processes() if name in (each.name, str(each.pid))), None)
         if victim is None:
-            return JSONResponse({"error": f"there is no process {name}"}, status_code=404)
+            return JSONResponse({"error": f"the supervision tree has no process named {name}"}, status_code=404)
         end = system.crash if request.query_params.get("how") == "crash" else system.kill
         end(victim.pid)
         return JSONResponse({"killed": victim.name, "pid": str(victim.pid)})

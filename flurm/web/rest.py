@@ -139,7 +139,7 @@ class Rest:
     def _asker(self, request: Request) -> Asker:
         origin = request.headers.get("Origin")
         if origin is not None and origin.partition("://")[2] != request.headers.get("Host"):
-            raise TurnedDown(errno.EPERM, "pages of another origin may not ask here")
+            raise TurnedDown(errno.EPERM, "cross-origin requests are not allowed")
         try:
             return Asker.of(self._system, request)
         except CredentialError as error:
@@ -165,9 +165,11 @@ async def _body_of(request: Request) -> bytes:
         async for piece in request.stream():
             body += piece
             if len(body) > MOST_BODY:
-                raise TurnedDown(Errno.ESLURM_DATA_TOO_LARGE, f"a request may have {MOST_BODY >> 20} MiB")
+                raise TurnedDown(
+                    Errno.ESLURM_DATA_TOO_LARGE, f"the request body exceeds the limit of {MOST_BODY >> 20} MiB"
+                )
         return bytes(body)
-    raise TurnedDown(errno.ETIMEDOUT, f"the request has not come whole in {PATIENCE_S:g} s")
+    raise TurnedDown(errno.ETIMEDOUT, f"timed out after {PATIENCE_S:g} s waiting for the complete request body")
 
 
 async def _sent(send: Send, piece: bytes, *, more: bool) -> bool:
@@ -221,7 +223,7 @@ class _Exchange:
         try:
             return self.next_piece()
         except Unreachable as error:
-            raise TurnedDown(Errno.ESLURM_DB_CONNECTION, f"the keeper of accounts does not answer: {error}") from error
+            raise TurnedDown(Errno.ESLURM_DB_CONNECTION, f"accounting storage is not responding: {error}") from error
 
     def _decoded(self) -> Any:
         """YAML or a form where it is called so, else JSON. A form must look like one too: curl calls any body that."""
@@ -230,7 +232,7 @@ class _Exchange:
         called = self._request.headers.get("Content-Type", "")
         read: Callable[[str], Any]
         if "yaml" in called:
-            what, read = "YAML that FLURM reads", yaml_bodies.decoded
+            what, read = "YAML", yaml_bodies.decoded
         elif called.startswith(_FORM) and _FIRST_FIELD.match(self._body):
             what, read = "form", _fields
         else:
@@ -238,7 +240,9 @@ class _Exchange:
         try:
             return read(_as_utf8(self._body)) if self._body.strip() else None
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            raise TurnedDown(Errno.ESLURM_REST_FAIL_PARSING, f"the body is no {what}: {error}") from error
+            raise TurnedDown(
+                Errno.ESLURM_REST_FAIL_PARSING, f"cannot parse the request body as {what}: {error}"
+            ) from error
 
     def next_piece(self) -> bytes:
         """About PIECE bytes, or the rest."""

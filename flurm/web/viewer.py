@@ -40,10 +40,10 @@ _FIGURES = ("plugin", "queue", "started")
 """What a span says of no user, job or node."""
 _OF_NODES = ("nodes", "unconfined")
 _FAILURES = {
-    "log_failure": "commands cannot be written to disk; flurm status and the log say why",
-    "snapshot_failure": "the last snapshot failed; flurm status and the log say why",
-    "scheduler_failure": "the scheduler plugin fails; flurm status and the log say why",
-    "checkpoint_failure": "the last checkpoint failed; flurm status and the log say why",
+    "log_failure": "the controller cannot write the Raft log to disk; see flurm status and the log",
+    "snapshot_failure": "the last snapshot failed; see flurm status and the log",
+    "scheduler_failure": "the scheduler plugin is failing; see flurm status and the log",
+    "checkpoint_failure": "the last checkpoint failed; see flurm status and the log",
 }
 
 
@@ -122,7 +122,7 @@ class Viewer:
             health = {name: value for name, value in health.items() if name != "unconfined"} | self.census()
         told = {name: value for name, value in health.items() if name not in _OF_NODES or self.sees_nodes()}
         if "failing" in told:
-            told["failing"] = dict.fromkeys(told["failing"], "flurm status and the log say why")
+            told["failing"] = dict.fromkeys(told["failing"], "see flurm status and the log")
         return told | {name: text for name, text in _FAILURES.items() if name in told}
 
     def span(self, span: Span) -> dict[str, Any]:

@@ -79,7 +79,7 @@ def test_over_http_the_cluster_to_ask_is_named(shared, monkeypatch):
     request = request_to("update", ids["waits"])
     kind, body = rerouted(*request, league.b.context(NEWEST))
     monkeypatch.setattr(Asker, "_served", lambda self, data: Frame(kind, NEWEST, 0, encode_body(kind, body, NEWEST)))
-    with pytest.raises(TurnedDown, match="That is for a to do"):
+    with pytest.raises(TurnedDown, match="must be sent to cluster a"):
         Asker(None, Identity(ALICE, ALICE)).ask(*request)
 
 

@@ -54,7 +54,7 @@ def test_an_explanation_names_the_nodes_out_of_service_and_the_verdict():
     job = cluster.submit(nodes=2)
     found = explain(cluster.state, job, 0)
     assert (found.position, found.starts_now) == (0, False)
-    assert "1 of them are in service (not n2)" in found.sentences[3]
+    assert "1 of them are in service (out of service: n2)" in found.sentences[3]
     assert found.sentences[1] == "Job 1 needs nodes that are out of service: n2."
     assert found.sentences[-2] == "The job cannot start until more nodes return to service."
 

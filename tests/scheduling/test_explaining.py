@@ -44,12 +44,14 @@ def test_each_cause_is_one_sentence_with_its_names_and_numbers(zone):
         "Job 2 is pending because account arts has the limit GrpTRES=cpu=3, with 2 already used, "
         "and the job needs 2 more.",
         "Job 3 cannot start as requested: it needs 4 (cpu), but account arts has the limit GrpTRES=cpu=3.",
-        "Job 4 is next to start in partition debug, where 2 of 4 CPUs in service are idle, and is waiting for 4 CPUs and 400 MiB of memory; "
+        "Job 4 is next to start in partition debug, where 2 of 4 CPUs in service are idle, "
+        "and is waiting for 4 CPUs and 400 MiB of memory; "
         "it is expected to start at 2030-03-17 18:17 UTC.",
-        "Job 5 has priority 7, and is queued behind 1 job in partition debug; the first job in "
+        "Job 5 has priority 7 and is queued behind 1 job in partition debug; the first job in "
         "the queue has priority 7.",
-        "Job 6 would overlap reservation repair, which lasts from 2030-03-17 19:47 to 2030-03-17 20:47 UTC (with --time=120 the job would end "
-        "before the reservation starts); it is expected to start at 2030-03-17 20:47 UTC.",
+        "Job 6 would overlap reservation repair, which lasts from 2030-03-17 19:47 to 2030-03-17 20:47 UTC "
+        "(with --time=120 the job would end before the reservation starts); "
+        "it is expected to start at 2030-03-17 20:47 UTC.",
         "Job 7 is waiting for the licenses sim (unused: 0 of sim).",
     ]
 

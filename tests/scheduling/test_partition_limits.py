@@ -300,7 +300,7 @@ def test_why_counts_the_least_cpus_of_each_node(more):
     site.run(2, required_nodes="g1")
     job = site.run(2, min_nodes=2, tres_per_task="gres/gpu:1", **more)
     assert " 14 CPUs and " in site.why(job)
-    assert "it needs 14 CPUs on" in " ".join(explain(site.cluster, job, site.now_s).sentences)
+    assert "the job needs 14 CPUs on" in " ".join(explain(site.cluster, job, site.now_s).sentences)
 
 
 @pytest.mark.parametrize(("tasks", "cpus", "shares"), [(2, 4, [(2, 4)]), (2, 12, [(1, 6), (1, 6)])])

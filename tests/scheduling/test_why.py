@@ -218,7 +218,7 @@ def test_a_part_is_not_blamed_for_what_another_asks():
         f"Job 1+1 {cause}",
     ]
     told = site.job(first).with_(reason=site.reason(first))
-    assert why(site.cluster, told, {}, site.now_s) == "Job 1+0 waits: PartitionTimeLimit."
+    assert why(site.cluster, told, {}, site.now_s) == "Job 1+0 is pending: PartitionTimeLimit."
 
 
 def test_a_part_is_told_that_another_is_held():
@@ -268,7 +268,7 @@ def test_who_waits_in_vain_is_told_the_ways_out():
     [
         ({"cpus": 9}, "it needs 9 CPUs, but partition debug provides at most 4"),
         ({"cpus": 3, "min_nodes": 3, "max_nodes": 5}, "it needs 3 to 5 nodes, but partition debug allows 1 to 2"),
-        ({"minutes": 200}, "it needs 200 minutes, and alice in account physics has MaxWall=100 minutes"),
+        ({"minutes": 200}, "it needs 200 minutes, but user alice in account physics has the limit MaxWall=100 minutes"),
     ],
 )
 def test_too_large_a_job_is_told_both_figures(asked, said):

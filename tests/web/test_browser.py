@@ -114,7 +114,7 @@ def test_by_keyboard_one_filters_chooses_and_releases_while_the_list_changes(pag
 
 def test_a_page_says_when_the_controller_is_away_and_goes_on_when_it_is_back(page, cluster):
     cluster.kill_controller()
-    expect(page.locator("#live")).to_have_text("not current")
+    expect(page.locator("#live")).to_have_text("connection lost")
     cluster.start()
     cluster.client.submit("true", name="afterwards", priority=0)
     expect(names(page).filter(has_text="afterwards")).to_be_visible()
@@ -135,7 +135,7 @@ def test_a_page_of_another_port_can_cancel_nothing(page, cluster):
         page.goto(f"http://127.0.0.1:{other.server_port}/")
         other.shutdown()
     page.get_by_role("button").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("This form comes from another site")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Form rejected because it was sent from another site")
     assert cluster.client.jobs()[job_id].job_state == JobState.PENDING
 
 
@@ -143,7 +143,7 @@ def test_all_of_it_works_without_a_script_on_a_phone(browser, cluster, link):
     with tab(browser, cluster.http_port, "phone", java_script_enabled=False) as page:
         page.goto("/submit")
         page.get_by_role("main").get_by_role("link", name="Log in").click()
-        page.get_by_label("Or paste it").fill(link)
+        page.get_by_label("Or paste the link").fill(link)
         page.get_by_role("button", name="Log in").click()
         page.get_by_label("Script", exact=True).fill("#SBATCH --hold -J plain\ntrue")
         page.get_by_role("button", name="Submit").click()
@@ -154,7 +154,7 @@ def test_all_of_it_works_without_a_script_on_a_phone(browser, cluster, link):
         expect(names(page)).to_have_text(["plain"])
         page.get_by_role("checkbox", name="Job").check()
         page.get_by_role("button", name="Cancel").click()
-        expect(page.get_by_text("No job fits")).to_be_visible()
+        expect(page.get_by_text("No jobs match")).to_be_visible()
 
 
 def test_a_list_that_was_kept_current_is_the_one_that_a_reload_gives(browser, own_stage):

@@ -27,9 +27,9 @@ def test_a_forgotten_job_keeps_its_page_and_its_output_for_its_owner(tmp_path):
         shown = page_with(cluster, me, f"/jobs/{job_id}_5", "42042")
         assert all(each in shown for each in ("exit status 4", "Memory 200 MiB", "Peak memory", "CPU time"))
         assert me.get(f"/jobs/{job_id}/output").html.endswith("42042\n")
-        assert re.search(rf"Of late .* {ME.pw_name} ", me.get("/usage").text)
+        assert re.search(rf"Fair-share usage .* {ME.pw_name} ", me.get("/usage").text)
 
-        assert "None in that time" in other.get("/history").text
+        assert "None of your jobs finished" in other.get("/history").text
         assert not re.search(f"42042|{tmp_path.name}", other.get(f"/jobs/{job_id}_5").text)
         assert other.get(f"/jobs/{job_id}/output").status == 403
         assert Visitor(cluster.http_port).get(f"/jobs/{job_id}").status == 404

@@ -75,7 +75,7 @@ def test_a_script_runs_as_its_lines_and_the_fields_say_and_with_nothing_of_the_c
     job_id = submitted(me, tmp_path, script, time="9", options="--export=ALL,A=b --comment 'two words'")
     shown = page_with(cluster, me, f"/jobs/{job_id}", re.escape(f"<b>2,{ME.pw_dir},b,."))
     assert f"{tmp_path}/slurm-{job_id}.out" in shown and "#SBATCH -J lines" in shown
-    page_with(cluster, me, f"/jobs/{job_id}", "It has ended with exit status 3")
+    page_with(cluster, me, f"/jobs/{job_id}", "The job ended with exit status 3")
     job = cluster.client.jobs()[job_id]
     assert (job.name, job.time_limit, job.comment, job.user_id) == ("lines", 9, "two words", ME.pw_uid)
 
@@ -88,7 +88,7 @@ def test_script_paths_and_output_are_for_the_owner_and_operators(cluster, me, tm
     for other, refusal in ((Visitor(cluster.http_port), 401), (logged_in(cluster, "nobody"), 403)):
         with other.events(f"/jobs/{job_id}") as events:
             shown = other.get(f"/jobs/{job_id}").html + str([next(events), next(events)])
-        assert "to the job's owner and to operators" in shown
+        assert "Only the job's owner and operators" in shown
         assert not re.search(f"confidential|42042|{tmp_path.name}", shown)
         assert other.get(f"/jobs/{job_id}/output").status == refusal
     others = submitted(logged_in(cluster, "nobody"), tmp_path, "true # of nobody", options="--hold")
@@ -104,7 +104,7 @@ def test_output_and_usage_come_while_a_job_runs_and_it_is_requeued_and_cancelled
         (tmp_path / "go").write_text("two\n")
         next(parts for _, parts in events if "one\ntwo</pre>" in parts.get("output", ""))
     page_with(cluster, me, f"/jobs/{job_id}", r"Memory [\d.]+ MiB of 200 MiB")
-    page_with(cluster, me, f"/jobs/{job_id}?stream=stderr", r"errors Save it wrong")
+    page_with(cluster, me, f"/jobs/{job_id}?stream=stderr", r"errors Download wrong")
     node = cluster.client.jobs()[job_id].batch_host
     page_with(cluster, me, f"/nodes/{node}", f"Load average .* {job_id} script")
     assert me.post("/jobs", {"action": "requeue", "job": job_id}).status == 303
@@ -132,14 +132,14 @@ def test_who_may_holds_releases_and_cancels_and_who_may_not_is_told_so(cluster, 
     assert f'name="job" value="{job_id}_1-3"' in listed and 'name="job"' not in other.get("/?user=nobody").html
     for action in ("hold", "release", "requeue", "cancel"):
         refused = other.post("/jobs", {"action": action, "job": f"{job_id}_1-3"})
-        assert (refused.status, f"does not {action}" in refused.text) == (409, True)
+        assert (refused.status, f"Could not {action}" in refused.text) == (409, True)
         assert Visitor(cluster.http_port).post("/jobs", {"action": action, "job": job_id}).status == 401
     answer = owner.post("/jobs", {"action": "hold", "job": f"{job_id}_1-3", "back": "/?user=nobody"})
     assert (answer.headers["Location"], cluster.client.jobs()[job_id].priority) == ("/?user=nobody", 0)
     owner.post("/jobs", {"action": "release", "job": f"{job_id}_1-3"})
     assert cluster.client.jobs()[job_id].priority > 0
     partly = owner.post("/jobs", {"action": "cancel", "job": ["99999", "x\0", f"{job_id}_1-3"]})
-    assert "Job 99999: Invalid job id specified." in partly.text and "All others were done" in partly.text
+    assert "Job 99999: Invalid job id specified." in partly.text and "succeeded for the other" in partly.text
     assert cluster.client.jobs()[job_id].job_state & BASE_STATE == JobState.CANCELLED
 
 
@@ -147,15 +147,15 @@ def test_who_may_holds_releases_and_cancels_and_who_may_not_is_told_so(cluster, 
     ("fields", "said"),
     [
         ({"script": " \n"}, "The script is empty"),
-        ({"script": "#\0!\0"}, "zero byte"),
+        ({"script": "#\0!\0"}, "NUL byte"),
         ({"script": "#SBATCH –time=1\ntrue"}, "Invalid directive found in batch script: –time=1"),
-        ({"script": "#!/bin/sh\n#SBATCH -n1\n#SBATCH hetjob\ntrue"}, "heterogeneous"),
+        ({"script": "#!/bin/sh\n#SBATCH -n1\n#SBATCH hetjob\ntrue"}, "Heterogeneous"),
         ({"time": "soon"}, "Invalid --time"),
         ({"partition": "none"}, "invalid partition specified: none"),
         ({"options": "--colour"}, "unrecognized option '--colour'"),
         ({"options": "--comment 'open"}, "No closing quotation"),
-        ({"options": "train.sh"}, "“train.sh” is no option"),
-        ({"options": "--uid=0"}, "--uid is for sbatch in a shell"),
+        ({"options": "train.sh"}, "“train.sh” is not an sbatch option"),
+        ({"options": "--uid=0"}, "--uid is not supported in the web UI"),
         ({"options": "-w n[1-999999999999]"}, "nodelist"),
     ],
 )
@@ -227,4 +227,4 @@ def test_what_a_sites_plugin_says_of_a_job_is_shown(tmp_path):
     with running(tmp_path, job_submit_plugins="lua") as controller:
         visitor = Visitor(controller.config.http_port, token_of(controller.system.env, ME.pw_name))
         answer = visitor.post("/submit", {"script": "true", "options": "--hold"})
-    assert answer.status == 201 and "Job 1 is submitted <mind> your quota" in answer.text
+    assert answer.status == 201 and "Job 1 was submitted <mind> your quota" in answer.text

@@ -29,7 +29,7 @@ def await_no_streams(stage) -> None:
 def test_a_new_job_comes_by_itself_and_what_is_the_same_does_not_come_again(own_stage):
     own_stage.show(site := site_of())
     with Visitor(own_stage.port).events("/?q=late") as events:
-        assert "health" in part_with(events, "main", "No job fits")
+        assert "health" in part_with(events, "main", "No jobs match")
         site.submit(name="latecomer")
         own_stage.show(site)
         assert set(part_with(events, "main", "latecomer")) == {"title", "main"}

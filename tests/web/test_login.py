@@ -77,7 +77,7 @@ def test_a_logout_that_the_cluster_does_not_take_is_told(controller, monkeypatch
     visitor = Visitor(controller.config.http_port, token_of(controller.system.env, OWN_NAME))
     monkeypatch.setattr(asking.Asker, "log_out", Mock(side_effect=asking.TurnedDown(Errno.ESLURM_IN_STANDBY_MODE)))
     answer = visitor.post("/logout", {})
-    assert (answer.status, "its link works until it expires" in answer.text, user_of(visitor)) == (503, True, "")
+    assert (answer.status, "link remains valid until" in answer.text, user_of(visitor)) == (503, True, "")
 
 
 def test_of_a_users_logouts_so_many_are_kept_and_none_comes_to_count_again():
@@ -209,7 +209,7 @@ def as_a_person(monkeypatch):
 
 
 def test_the_local_user_needs_no_token(visitor, as_a_person):
-    assert user_of(visitor) == "" and f"Go on as {OWN_NAME}" in visitor.get("/login").text
+    assert user_of(visitor) == "" and f"Continue as {OWN_NAME}" in visitor.get("/login").text
     assert visitor.post("/login", {"local": "yes"}).status == 303
     assert user_of(visitor) == OWN_NAME
 

@@ -129,17 +129,17 @@ def test_a_long_queue_comes_in_pages_that_have_each_job_once(stage, monkeypatch)
 @pytest.mark.parametrize(
     ("path", "status", "said"),
     [
-        ("/?state=sleepy", 400, "There is no state “sleepy”"),
+        ("/?state=sleepy", 400, "Unknown job state “sleepy”"),
         ("/?sort=colour", 400, "cannot be sorted by “colour”"),
-        (f"/?page={'9' * 5000}&q={'9' * 5000}", 200, "No job fits"),
-        ("/?page=%C2%B2&user=%ff%00", 200, "No job fits"),
-        ("/jobs/999", 404, "no such job"),
-        ("/jobs/61_9999999", 404, "no such job"),
-        (f"/jobs/{'9' * 5000}", 404, "no such job"),
-        ("/nodes/cpu99", 404, "no such node"),
-        ("/nodes?partition=none&page=-1", 200, "No nodes here"),
-        ("/timetable?hours=1e9", 200, "Timetable"),
-        ("/static/page.py", 404, "no such file"),
+        (f"/?page={'9' * 5000}&q={'9' * 5000}", 200, "No jobs match"),
+        ("/?page=%C2%B2&user=%ff%00", 200, "No jobs match"),
+        ("/jobs/999", 404, "Job not found"),
+        ("/jobs/61_9999999", 404, "Job not found"),
+        (f"/jobs/{'9' * 5000}", 404, "Job not found"),
+        ("/nodes/cpu99", 404, "Node not found"),
+        ("/nodes?partition=none&page=-1", 200, "No nodes to show"),
+        ("/timetable?hours=1e9", 200, "This forecast"),
+        ("/static/page.py", 404, "File not found"),
     ],
 )
 def test_an_address_that_means_nothing_is_answered_in_words(stranger, path, status, said):
@@ -184,7 +184,7 @@ def test_partitions_reservations_and_accounts_add_up(stranger, busy):
     gpus = sum(len(job.allocation.gres) for job in runs)
     assert f"GPUs in use {gpus} of 24 Jobs {len(runs)} running , {waits} pending" in stranger.get("/partitions").text
     assert f"ml {len(runs)} {waits} {gpus} {8 * len(runs)}" in stranger.get("/usage").text
-    assert re.search(r"course to come From .* Nodes gpu\[5-6\] Users u3", stranger.get("/reservations").text)
+    assert re.search(r"course upcoming From .* Nodes gpu\[5-6\] Users u3", stranger.get("/reservations").text)
     assert "flurm_core_sup rest_for_one" in stranger.get("/tree").text
 
 
@@ -202,8 +202,8 @@ def test_a_task_that_was_cancelled_among_others_is_not_said_to_be_none(stage):
     site.submit(array="1-9", hold=True)
     site.kill("1_[4-5]")
     stage.show(site)
-    assert "cancelled while it waited" in Visitor(stage.port).get("/jobs/1_4").text
-    assert "no such job" in Visitor(stage.port).get("/jobs/1_10").text
+    assert "cancelled while pending" in Visitor(stage.port).get("/jobs/1_4").text
+    assert "Job not found" in Visitor(stage.port).get("/jobs/1_10").text
 
 
 @pytest.mark.parametrize(("flags", "state"), [(("MAINT",), "maint"), ((), "reserved")])
@@ -235,11 +235,11 @@ def test_where_the_replay_is_cut_short_the_timetable_has_what_the_scheduler_has_
     site.submit(name="second", num_tasks=4, time_limit_min=15)
     site.schedule()
     own_stage.show(site)
-    assert re.search(r"The queue is long.* second \S+ n\[1-2\]", planned(Visitor(own_stage.port)).text)
+    assert re.search(r"the queue is long.* second \S+ n\[1-2\]", planned(Visitor(own_stage.port)).text)
 
 
 def planned(visitor: Visitor, path: str = "/timetable"):
-    return until(lambda: "worked out" not in (answer := visitor.get(path)).text and answer, PATIENCE_S)
+    return until(lambda: "Computing the forecast" not in (answer := visitor.get(path)).text and answer, PATIENCE_S)
 
 
 def secretive(*lines: str):
@@ -370,7 +370,8 @@ def test_a_job_that_is_requeued_and_held_is_not_expected(stage):
 
 
 @pytest.mark.parametrize(
-    ("status", "said"), [(253, "it ran out of memory"), (Errno.ESLURMD_IO_ERROR, "its files could not be opened")]
+    ("status", "said"),
+    [(253, "it ran out of memory"), (Errno.ESLURMD_IO_ERROR, "its input or output files could not be opened")],
 )
 def test_what_a_node_tells_in_place_of_a_status_is_no_signal(stage, status, said):
     site = Cloud()
@@ -378,14 +379,14 @@ def test_what_a_node_tells_in_place_of_a_status_is_no_signal(stage, status, said
     site.do(c.BatchEnded(job, "n1", status, now_s=site.now_s))
     stage.show(site)
     text = Visitor(stage.port).get(f"/jobs/{job}").text
-    assert (f"It has ended: {said}" in text, "signal" in text) == (True, False)
+    assert (f"The job ended: {said}" in text, "signal" in text) == (True, False)
 
 
 @pytest.mark.parametrize(
     ("cause", "said"),
     [
-        (c.UpdateNode(0, "n1", "down", "fan", now_s=1000), "It has ended: a node has failed"),
-        (c.ExpireJobs((1,), now_s=1000), "It has ended: its time was up"),
+        (c.UpdateNode(0, "n1", "down", "fan", now_s=1000), "The job ended: one of its nodes failed"),
+        (c.ExpireJobs((1,), now_s=1000), "The job ended: it reached its time limit"),
         (c.KillJob(0, Target(1), 19, now_s=1000), "was stopped by a signal"),
     ],
 )

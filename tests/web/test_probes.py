@@ -101,7 +101,11 @@ def test_a_node_that_hangs_holds_up_no_page_and_no_other_node(monkeypatch):
         nodes.goes_on.set()
         return waiting[0].failure, other.size, (await asking.tail(nodes.jobs[0], "stdout")).failure
 
-    assert asyncio.run(story()) == (f"Asking {nodes.hanging} …", 16, f"{nodes.hanging} does not answer.")
+    assert asyncio.run(story()) == (
+        f"Loading output from {nodes.hanging} …",
+        16,
+        f"Node {nodes.hanging} is not responding.",
+    )
 
 
 def test_of_slurms_own_daemon_no_output_is_asked():

@@ -39,13 +39,13 @@ async def carry_out(visit: Visit, form: Form) -> Response:
     """Do `action` with each `job`, and go `back`. Raises Trouble with what was refused."""
     asker, action, jobs = visit.user(), form.get("action", ""), form.getlist("job")
     if action not in ACTIONS or not jobs:
-        raise Trouble(400, "Nothing was done", f"Choose some jobs, and one of: {', '.join(ACTIONS)}.")
+        raise Trouble(400, "No jobs were changed", f"Select at least one job and an action: {', '.join(ACTIONS)}.")
     jobs = _without_parts(visit.context.cluster, jobs)
     await asker.throttle("web UI action")
     refused = await asker.in_turn(lambda: [list(_refusals(asker, action, job)) for job in jobs])
     if lines := [line for of_one in refused for line in of_one]:
-        others = ["All others were done."] if not all(refused) else []
-        raise Trouble(409, f"The controller does not {action} these", *lines, *others)
+        others = ["The action succeeded for the other selected jobs."] if not all(refused) else []
+        raise Trouble(409, f"Could not {action} these jobs", *lines, *others)
     return RedirectResponse(local_path(form.get("back")), 303)
 
 

@@ -47,7 +47,7 @@ async def form(site: Site, request: Request, target: str) -> Response:
 
     async def taken(visit: Visit) -> Response:
         if not sessions.comes_from_a_page(request):
-            raise Trouble(403, "This form comes from another site", "Nothing was changed.")
+            raise Trouble(403, "Form rejected because it was sent from another site", "Nothing was changed.")
         given = await _read(request, LARGEST_FORM if visit.asker else LARGEST_LOGIN)
         return await resolve(f"flurm.web.pages.{target}")(visit, given)
 
@@ -58,10 +58,14 @@ async def _answer(site: Site, request: Request, make: Callable[[Visit], Awaitabl
     visit = await anyio.to_thread.run_sync(_visit, site, request)
     try:
         if site.system.env.published.is_diverged and site.shown_to is None:
-            raise Trouble(503, "This controller's state is being repaired", "Use another controller meanwhile.")
+            raise Trouble(
+                503,
+                "This controller's state is being repaired",
+                "Use another controller until the repair has finished.",
+            )
         return await make(visit)
     except TurnedDown as refusal:
-        trouble = Trouble(503, "The controller cannot answer now", str(refusal))
+        trouble = Trouble(503, "The controller is temporarily unavailable", str(refusal))
     except Trouble as found:
         trouble = found
     return await visit.work(lambda: drawing.document(visit, "trouble", {"trouble": trouble}, trouble.status))
@@ -81,7 +85,9 @@ async def _read(request: Request, largest: int) -> Form:
             async for piece in request.stream():
                 body += piece
                 if len(body) > largest:
-                    raise Trouble(413, "This form is too large", f"It may have {largest >> 10} KiB.")
+                    raise Trouble(
+                        413, "The submitted form is too large", f"The maximum form size is {largest >> 10} KiB."
+                    )
         return ImmutableMultiDict(parse_qsl(body.decode(), max_num_fields=MOST_FIELDS, errors="strict"))
     except (TimeoutError, ClientDisconnect, ValueError):
-        raise Trouble(400, "This form cannot be read", "Nothing was changed.") from None
+        raise Trouble(400, "The submitted form is malformed", "Nothing was changed.") from None

@@ -64,7 +64,7 @@ async def static_file(visit: Visit) -> Response:
     """Style, script and icon. Pages name them with their digest, so browsers may keep them."""
     name = visit.request.path_params["name"]
     if (content := _static(_folder()).get(name)) is None:
-        raise Trouble(404, "There is no such file")
+        raise Trouble(404, "File not found")
     kept = {"Cache-Control": "max-age=31536000, immutable"} if visit.query.get("v") == _digest(content) else {}
     return Response(content, media_type=MEDIA_TYPES[Path(name).suffix], headers=kept)
 

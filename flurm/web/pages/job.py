@@ -43,10 +43,10 @@ ASKED_AGAIN_S = 30.0
 _ANSWERS = (Errno.ESLURM_JOB_SCRIPT_MISSING, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_INVALID_JOB_ID)
 """He may, but there is no script; he may not; the job has just gone."""
 _CAUSES = {
-    JobState.TIMEOUT: "its time was up",
-    JobState.NODE_FAIL: "a node has failed",
+    JobState.TIMEOUT: "it reached its time limit",
+    JobState.NODE_FAIL: "one of its nodes failed",
     JobState.PREEMPTED: "it was preempted",
-    JobState.DEADLINE: "it has missed its deadline",
+    JobState.DEADLINE: "it missed its deadline",
     JobState.OUT_OF_MEMORY: "it ran out of memory",
 }
 
@@ -105,13 +105,13 @@ async def whole_output(visit: Visit) -> Response:
     job, stream, probes = await _named(visit), _stream(visit), visit.site.probes
     visit.user()
     if not (await _private(visit, job)).may_read:
-        raise Trouble(403, "A job's output is for its owner and operators")
+        raise Trouble(403, "Only the job's owner and operators can read its output")
     if not _has_output(job):
         raise Trouble(404, "This job has no output")
     try:
         first = await probes.piece(job, stream, 0, for_third_party=_is_third_party(visit, job))
     except NotToBeHad as error:
-        raise Trouble(404, "The output is not to be had", str(error)) from None
+        raise Trouble(404, "The job's output is not available", str(error)) from None
 
     async def pieces() -> AsyncIterator[bytes]:
         piece, offset = first, 0
@@ -132,17 +132,21 @@ async def _named(visit: Visit) -> Job:
     if target := parse_target(visit.request.path_params["job"]):
         found = _records(context, target)
         if not found and not visit.site.system.env.listener.is_open:
-            raise Trouble(503, "The controller cannot answer now", "It is starting, or does not reach the others.")
+            raise Trouble(
+                503,
+                "The controller is temporarily unavailable",
+                "The controller is starting or cannot reach the other controllers.",
+            )
         if not found and asker and "job" not in gathered:  # a page that is open keeps what only the controller had
             gathered["past"] = await asker.in_turn(lambda: past.remembered(asker, target))
         if not found and gathered.get("past"):
             found = [gathered["past"].job]
         if not found and _was_cancelled_among_others(context, target):
-            raise Trouble(404, "This task was cancelled while it waited", "It never had a record of its own.")
+            raise Trouble(404, "This array task was cancelled while pending", "No job record exists for it.")
     if (job := next(listed(context, found), None)) is None:
         age_s = context.cluster.settings.min_job_age_s
-        hint = f"Private jobs, and those that ended more than {age_s} s ago, are shown to who has logged in."
-        raise Trouble(404, "There is no such job, or no longer", *[hint] * (asker is None))
+        hint = f"Log in to see private jobs and jobs that ended more than {age_s} s ago."
+        raise Trouble(404, "Job not found", *[hint] * (asker is None))
     gathered["job"] = job
     return job
 
@@ -208,7 +212,7 @@ def _waits(job: Job) -> bool:
 def _cause(job: Job) -> str:
     """What has ended it, if not its script."""
     is_unopened = job.exit_status == Errno.ESLURMD_IO_ERROR
-    return "its files could not be opened" if is_unopened else _CAUSES.get(job.state, "")
+    return "its input or output files could not be opened" if is_unopened else _CAUSES.get(job.state, "")
 
 
 def _ending(job: Job) -> str:

@@ -56,8 +56,11 @@ async def log_out(visit: Visit, form: Form) -> Response:
         except CredentialError:  # it has expired meanwhile
             pass
         except TurnedDown as refusal:
-            said = f"This browser has forgotten the login, but its link works until it expires: {refusal}."
-            trouble, stranger = Trouble(503, "The login could not be ended", said), Visit(visit.site, visit.request)
+            said = f"This browser is logged out, but the login link remains valid until it expires: {refusal}."
+            trouble, stranger = (
+                Trouble(503, "The login token could not be revoked", said),
+                Visit(visit.site, visit.request),
+            )
             response = await visit.work(lambda: drawing.document(stranger, "trouble", {"trouble": trouble}, 503))
     sessions.end(visit.request, response)
     return response
@@ -68,7 +71,7 @@ def _logged_in(visit: Visit, form: Form, back: str) -> Response:
     if "local" not in form:
         token = re.split("[#=]", "".join(form.get("token", "").split()))[-1]  # also the link, or `SLURM_JWT=...`
     elif local is None:
-        raise NoToken("this browser is not known to run on the controller's host")
+        raise NoToken("cannot verify that this browser runs on the controller's host")
     else:
         token = login_token(
             lambda asked: local.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, asked), system.env.config
@@ -77,7 +80,7 @@ def _logged_in(visit: Visit, form: Form, back: str) -> Response:
         raise NoToken("no token was given")
     Asker.of(system, visit.request, token)
     if system.env.authority.jwt_key is None:  # it seals the cookie
-        raise NoToken("logins need AuthAltParameters=jwt_key beside jwks")
+        raise NoToken("web UI login requires jwt_key in AuthAltParameters in addition to jwks")
     response = RedirectResponse(back, 303)
     sessions.begin(system, visit.request, response, token)
     return response

@@ -45,5 +45,5 @@ def view(visit: Visit) -> dict[str, Any]:
 def _named(visit: Visit) -> Node:
     node = visit.context.cluster.nodes.get(visit.request.path_params["node"])
     if node is None or node.state is NodeState.FUTURE or unlisted_nodes(visit.context) >> node.index & 1:
-        raise Trouble(404, "There is no such node")
+        raise Trouble(404, "Node not found")
     return node

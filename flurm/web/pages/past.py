@@ -92,9 +92,11 @@ def _asked(asker: Asker, flags: JobCondFlag, **wanted: Any) -> list[DbJob]:
             cond = DbJobCond(cluster_list=[name], flags=flags | JobCondFlag.NO_TRUNC, **wanted)
             found = connection.ask(DbdMessageType.DBD_GET_JOBS_COND, cond).items or []
     except Unreachable:
-        raise Trouble(503, "The accounts do not answer", "They have the jobs that ended some time ago.") from None
+        raise Trouble(
+            503, "Accounting storage is not responding", "The job history is unavailable until it recovers."
+        ) from None
     except TurnedDown as refusal:
-        raise Trouble(503, "The accounts cannot be read", str(refusal)) from None
+        raise Trouble(503, "Cannot read the job history from accounting storage", str(refusal)) from None
     return [each for each in found if JobState.SUSPENDED < each.state & JOB_STATE_BASE <= max(JobState)]
 
 

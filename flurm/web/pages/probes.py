@@ -51,11 +51,13 @@ MOST_QUESTIONS = 60
 MOST_KEPT = 256
 _SEQUENCES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)?|[()][0-9A-Z]|[@-_])")
 _IN_WORDS = {
-    errno.ENOENT: "The file is not there.",
-    errno.ELOOP: f"The file is not shown: {FOREIGN_LINK}.",
-    errno.EPERM: "Only the job's owner may read this file: it is private, and the job is not known to have written it.",
-    errno.ESPIPE: "It goes to no file that can be read again.",
-    Errno.ESLURM_INVALID_JOB_ID: "{node} knows of no output of this job.",
+    errno.ENOENT: "The output file does not exist.",
+    errno.ELOOP: f"The output file is not shown: {FOREIGN_LINK}.",
+    errno.EPERM: (
+        "Only the job's owner may read this file: it is private, and FLURM cannot verify that the job wrote it."
+    ),
+    errno.ESPIPE: "The output goes to a pipe or device, so it cannot be displayed.",
+    Errno.ESLURM_INVALID_JOB_ID: "Node {node} has no record of this job's output.",
 }
 
 
@@ -124,7 +126,7 @@ class Probes:
 
         key = job.id, job.submit_s, job.restarts, stream, is_over, for_third_party
         found = await self._tails.get(key, fetch, OF_THE_PAST_S if is_over else FRESH_S)
-        return found or Tail(failure=f"Asking {job.batch_host} …")
+        return found or Tail(failure=f"Loading output from {job.batch_host} …")
 
     async def load(self, node: Node) -> Any:
         """A node's answer to a ping, with its load and free memory; None where it gives none."""
@@ -157,7 +159,7 @@ class Probes:
         """A node's answer, to the controller or to the owner of a job. Raises NotToBeHad."""
         env, signer = self._env, self._env.authority.signer
         if (node := env.published.cluster.nodes.get(name)) is None or node.facts is None:
-            raise NotToBeHad(f"{name} is not registered.")
+            raise NotToBeHad(f"Node {name} is not registered.")
         if job is not None:
             signer = msgspec.structs.replace(signer, uid=job.spec.user_id, gid=job.spec.group_id)
         address, version = (node.address or node.hostname or name, node.port), node.facts.protocol_version or OLDEST
@@ -172,20 +174,26 @@ class Probes:
             async with self._turns.setdefault(name, anyio.Semaphore(OF_ONE_NODE)):
                 body = (await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)).body
         except (rpc.Unreachable, ProtocolError):
-            raise NotToBeHad(f"{name} does not answer.") from None
+            raise NotToBeHad(f"Node {name} is not responding.") from None
         if number := Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0):
-            raise NotToBeHad(_IN_WORDS.get(number, "{node} says: {text}.").format(node=name, text=errno_text(number)))
+            raise NotToBeHad(
+                _IN_WORDS.get(number, "Node {node} returned an error: {text}.").format(
+                    node=name, text=errno_text(number)
+                )
+            )
         return body
 
     async def _read(self, job: Job, stream: str, offset: int, for_third_party: bool) -> ForwardData:
         name = job.batch_host or ""
         node = self._env.published.cluster.nodes.get(name)
         if node is not None and node.facts is not None and not node.facts.is_flurm:
-            raise NotToBeHad(f"{name} runs Slurm's slurmd, which gives no output away: read the file there.")
+            raise NotToBeHad(
+                f"Node {name} runs Slurm's slurmd, which cannot serve job output. Read the file on the node."
+            )
         asked = ForwardData(OutputPiece(job.id, stream, offset, for_third_party).address)
         answer = await self.ask(name, MessageType.REQUEST_FORWARD_DATA, asked, job)
         if not isinstance(answer, ForwardData):
-            raise NotToBeHad(f"{name} gives no output away.")
+            raise NotToBeHad(f"Node {name} does not support reading job output.")
         return answer
 
     async def _tail(self, job: Job, stream: str, size: int, for_third_party: bool) -> Tail:
@@ -204,7 +212,7 @@ class Probes:
             offset = low + leap - PIECE if high is None else low if high - low < PIECE else (low + high) // 2
             leap *= 8
         else:
-            raise NotToBeHad("The file grows faster than it can be read.")
+            raise NotToBeHad("The output file is growing faster than it can be read.")
         size = offset + len(answer.data)
         data = answer.data
         if offset and len(data) < TAIL:

@@ -83,8 +83,8 @@ def _state_filter(given: str) -> Callable[[Job], bool]:
         return GROUPS[given]
     words = {word: job_state_named(word) for word in given.split(",")}
     if unknown := [word for word, state in words.items() if state is None]:
-        known = f"Known are {', '.join(GROUPS)}, and squeue's: failed, timeout, PD ..."
-        raise Trouble(400, f"There is no state “{unknown[0]}”", known)
+        known = f"Valid states are {', '.join(GROUPS)}, and squeue's state names such as failed, timeout or PD."
+        raise Trouble(400, f"Unknown job state “{unknown[0]}”", known)
     codes = {job_state_compact(state or 0) for state in words.values()}
     return lambda job: not codes.isdisjoint(map(job_state_compact, (job.state, job.state | int(job.flags))))
 
@@ -129,7 +129,7 @@ def _as_squeue(kinds: list[Kind], context: Context) -> Iterator[Job]:
 
 def _by_column(kinds: list[Kind], context: Context, sort: str) -> Iterator[Job]:
     if (order := ORDERS.get(sort.removeprefix("-"))) is None:
-        raise Trouble(400, f"Jobs cannot be sorted by “{sort}”", f"They can by {', '.join(ORDERS)}.")
+        raise Trouble(400, f"Jobs cannot be sorted by “{sort}”", f"Valid sort keys are {', '.join(ORDERS)}.")
     return _ordered(kinds, lambda job: (order(job, context), job.id), falling=sort.startswith("-"))
 
 

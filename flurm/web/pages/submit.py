@@ -76,7 +76,7 @@ async def carry_out(visit: Visit, form: Form) -> Response:
         if asker is not None:
             await asker.throttle("web UI submission")
             return await _on_to_the_job(visit, await asker.in_turn(lambda: submitted(asker)))
-        status, failure = 401, "Your login has ended. Log in again in another tab, then send this once more."
+        status, failure = 401, "Your session has ended. Log in again in another tab, then resubmit this form."
     except UsageError as error:
         failure = str(error).partition("\n")[0]
     except EncodeError as error:
@@ -107,11 +107,11 @@ def described(form: Form, asker: Asker, now_s: int) -> JobDescription:
     text, words, home = _script(form.get("script", "")), _words(form), _home(asker)
     typed, strays = parse("sbatch", OPTIONS, words)
     if strays:
-        raise CommandError(f"“{strays[0]}” is no option")
+        raise CommandError(f"“{strays[0]}” is not an sbatch option")
     typed = [(name, _at_home(value, home) if value and name in PATHS else value) for name, value in typed]
     options = settled(gathered(from_script(text, "the script", dict(typed))), gathered(typed))
     if refused := [name for name in NOT_FROM_HERE if name in options]:
-        raise CommandError(f"--{refused[0].replace('_', '-')} is for sbatch in a shell, and cannot be had from here")
+        raise CommandError(f"--{refused[0].replace('_', '-')} is not supported in the web UI; use sbatch in a shell")
     folder = _at_home(options.get("chdir") or "~", home)
     options["chdir"] = folder = folder if folder.startswith("/") else f"{home}/{folder}"
     job = without_environment(options, Script(text, "script", []), shlex.join(["sbatch", *words]), now_s)
@@ -133,19 +133,19 @@ def _script(given: str) -> str:
     if not text:
         raise CommandError("The script is empty")
     if "\0" in text:
-        raise CommandError("The script has a zero byte: is it a program, or saved as UTF-16?")
+        raise CommandError("The script contains a NUL byte; it may be a binary file or saved as UTF-16")
     if len(parts_of(text)) > 1:
-        raise CommandError("A heterogeneous job is for sbatch in a shell, and cannot be had from here")
+        raise CommandError("Heterogeneous jobs are not supported in the web UI; use sbatch in a shell")
     return ("" if text.startswith("#!") else "#!/bin/sh\n") + text.removesuffix("\n") + "\n"
 
 
 def _words(form: Form) -> list[str]:
     if any("\0" in value for name, value in form.items() if name != "script"):
-        raise CommandError("A field has a zero byte")
+        raise CommandError("A form field contains a NUL byte")
     try:
         more = shlex.split(form.get("options", ""))
     except ValueError as error:
-        raise CommandError(f"More options: {error}") from None
+        raise CommandError(f"Additional sbatch options: {error}") from None
     return [f"--{each.option}={value}" for each in FIELDS if (value := form.get(each.option, "").strip())] + more
 
 

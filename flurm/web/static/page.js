@@ -83,10 +83,10 @@ function listen() {
   });
   on("gone", () => {
     source.close();
-    tell("as it last was", "calm");
+    tell("updates stopped", "calm");
   });
   source.onerror = () => {
-    lost ||= setTimeout(() => stream === source && tell("not current", "bad"), 3000);
+    lost ||= setTimeout(() => stream === source && tell("connection lost", "bad"), 3000);
     if (source.readyState === EventSource.CLOSED) setTimeout(() => stream === source && listen(), 5000);
   };
 }
@@ -130,7 +130,7 @@ async function fill(area, file, name) {
   try {
     area.value = new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
-    return alert(`${file.name} is not in UTF-8: save it so, or submit it with sbatch.`);
+    return alert(`${file.name} is not valid UTF-8. Save it as UTF-8, or submit it with sbatch.`);
   }
   if (!/^#SBATCH.*\s(-J|--job-name)/m.test(area.value)) name.value ||= file.name;
 }
