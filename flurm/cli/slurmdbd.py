@@ -1,4 +1,4 @@
-"""`flurmdbd`, `flurm slurmdbd`: the accounting daemon, started, told and ended as slurmdbd is. See docs/flurmdbd.md."""
+"""`flurmdbd` and `flurm slurmdbd`: the replacement for slurmdbd. See docs/administration/flurmdbd.md."""
 
 from __future__ import annotations
 
