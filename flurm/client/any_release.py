@@ -153,7 +153,7 @@ class AnyRelease(Controller):
             if error.number in _NOT_UNDERSTOOD and (self.version or VERSION) > spoken:
                 return self._ask(msg_type, record, address, version)
             if error.number in _NOT_UNDERSTOOD and (self.version or spoken) < _first_for(record):
-                needs = f"what is asked for needs a controller of Slurm {release_name(spoken)} or newer"
+                needs = f"this request requires a controller of Slurm {release_name(spoken)} or newer"
                 raise Refused(Errno.ESLURM_NOT_SUPPORTED, needs) from error
             if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                 error.message = f"the cluster {self._takes_none()}"
@@ -264,7 +264,9 @@ def _as_of(version: int, record: Record | None) -> Record | None:
         return JobDescriptionList([cast(JobDescription, _as_of(version, each)) for each in record.job_req_list])
     if version >= Version.V23_11 and isinstance(record, ReservationUpdate):
         if record.core_cnts[1:]:  # of their sum the first node would get the most
-            raise Refused(Errno.ESLURM_NOT_SUPPORTED, "from Slurm 23.11 on CoreCnt is one number for all nodes")
+            raise Refused(
+                Errno.ESLURM_NOT_SUPPORTED, "with Slurm 23.11 and newer, CoreCnt must be a single total for all nodes"
+            )
         nodes, cores = sum(record.node_cnts) or record.node_cnt, sum(record.core_cnts) or record.core_cnt
         return msgspec.structs.replace(record, node_cnt=nodes, core_cnt=cores)
     if version < Version.V23_11 or not isinstance(record, JobDescription | StepCreateRequest):

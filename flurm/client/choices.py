@@ -21,7 +21,9 @@ __all__ = ["FOR_GRES", "answered", "gres_lines"]
 FOR_GRES = ("help", "list")
 _MAY_ASK = re.compile(r"(?:^|[=,])(?:help|list)$", re.IGNORECASE)
 _ENDINGS = {Argument.NONE: ("",), Argument.REQUIRED: ("=",), Argument.OPTIONAL: ("=", " ")}
-_LIST = "LIST has an item for each task of a node, as in 0,2 or 0x3*2: numbers in a map, hexadecimal masks in a mask."
+_LIST = (
+    "LIST has one entry per task on a node: IDs for map_* (such as 0,2), hexadecimal masks for mask_* (such as 0x3*2)."
+)
 
 
 def answered(name: str, options: Sequence[Option], argv: list[str], controller: Callable[[], Controller]) -> int | None:
@@ -50,7 +52,7 @@ def gres_lines(controller: Controller) -> list[str]:
         declared = controller.fetch(BuildInfoResponse, MessageType.REQUEST_BUILD_INFO, LastUpdate()).gres_plugins
         nodes = controller.fetch(NodeInfoResponse, MessageType.REQUEST_NODE_INFO, NodeInfoRequest()).node_array
     except Refused as error:
-        raise CommandError(f"error: the kinds of generic resources cannot be told: {error}") from error
+        raise CommandError(f"error: cannot list the generic resource (GRES) types: {error}") from error
     texts = filter(None, (declared, *(node.gres for node in nodes if node)))
     kinds = dict.fromkeys(re.findall(r"(?:^|,)([A-Za-z][^:,(]*)", ",".join(texts)))
     return ["Valid gres options are:", *(f"{each}[[:type]:count]" for each in kinds)]
@@ -67,20 +69,23 @@ def _answer(dest: str, word: str, controller: Callable[[], Controller]) -> tuple
         case "hint", "help":
             from flurm.client.job_fields.layout import HINTS
 
-            return 1, _listing("--hint chooses among the threads and cores of a node", HINTS)
+            return 1, _listing("--hint selects how tasks use the cores and threads of a node", HINTS)
         case "mem_bind", "help":
             from flurm.client.job_fields.layout import MEM_BINDS
 
-            return 255, [*_listing("--mem-bind ties tasks to the memory of NUMA nodes", ["quiet", *MEM_BINDS]), _LIST]
+            return 255, [*_listing("--mem-bind binds tasks to the memory of NUMA nodes", ["quiet", *MEM_BINDS]), _LIST]
         case "cpu_bind", "help":
             from flurm.client.srun.launch import CPU_BINDS
 
-            return 1, [*_listing("--cpu-bind ties tasks to CPUs (ldom: a NUMA node)", ["quiet", *CPU_BINDS]), _LIST]
+            return 1, [
+                *_listing("--cpu-bind binds tasks to CPUs (ldom means a NUMA node)", ["quiet", *CPU_BINDS]),
+                _LIST,
+            ]
     return None
 
 
 def _listing(purpose: str, words: Iterable[str]) -> Iterator[str]:
-    yield f"{purpose}. It takes, with commas between:"
+    yield f"{purpose}. It accepts a comma-separated list of:"
     yield from (f"  {each}:LIST" if each.startswith(("map_", "mask_")) else f"  {each}" for each in words)
 
 

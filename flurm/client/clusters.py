@@ -45,7 +45,7 @@ _VARIABLE = "SLURM_CLUSTERS"
 def named(program: str, options: Options, home: Home) -> list[Controller]:
     """Those that are named and can be reached, by name; none where none is named. Raises CommandError."""
     if options.get("clusters") == "":  # an unset variable does not mean the own cluster
-        raise CommandError(f"{program}: error: --clusters names no cluster")
+        raise CommandError(f"{program}: error: --clusters requires at least one cluster name")
     text = options.get("clusters") or os.environ.get(_VARIABLE)
     if not text:
         return []

@@ -171,10 +171,10 @@ class Controller:
 
     def _takes_none(self) -> str:
         """What a cluster does that refuses these credentials, and why it may."""
-        why = "the cluster there has another key, or the clocks differ"
+        why = "the cluster uses a different key, or the clocks are out of sync"
         if isinstance(self.signer, JwtSigner):
-            why = "it has expired, or is not for this cluster; unset it, or get another"
-        return f"takes no credential made with {self._made_with}: {why}"
+            why = "the token has expired or belongs to another cluster; unset SLURM_JWT or get a new token"
+        return f"rejected the credential created with {self._made_with}: {why}"
 
     def fetch(
         self, expected: type[_R], msg_type: MessageType, record: Record | None = None, version: int = VERSION
@@ -200,7 +200,7 @@ _SUBMISSIONS = (
     MessageType.REQUEST_HET_JOB_ALLOCATION,
 )
 _SILENT, _LATE = Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT
-_MAY_BE_THERE = "a controller took the job and gave no answer: look for it before you submit it again"
+_MAY_BE_THERE = "the job was sent, but the controller did not reply; check squeue before you submit it again"
 _PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 

@@ -59,9 +59,9 @@ def _of_sack(config: Config) -> Credentials:
     if served := [each for each in sockets if is_socket(each)]:
         return Credentials(SackSigner.at(served), f"the daemon at {served[0]}")
     raise NotSetUp(
-        f"no token for cluster {config.cluster_name} of {config.slurm_conf}: the key {key} cannot be read "
-        f"({_why_unread(key)}), and nobody serves {' or '.join(sockets)}. It takes a controller, a node daemon or "
-        "Slurm's sackd on this machine"
+        f"cannot create a token for cluster {config.cluster_name} of {config.slurm_conf}: the key {key} cannot "
+        f"be read ({_why_unread(key)}), and no daemon is listening on {' or '.join(sockets)}. Start a "
+        "controller, a node daemon or Slurm's sackd on this host"
     )
 
 
@@ -89,15 +89,16 @@ def _none(config: Config, key: str, sockets: Sequence[str]) -> str:
     if described is None:
         places = dict.fromkeys((config.state_dir, MACHINE_STATE))
         return (
-            f"there is no cluster here: none in {' or '.join(places)}, and no /etc/slurm/slurm.conf. Start one with "
-            "`flurm start`, or name a flurm.toml in FLURM_CONF, or a slurm.conf in SLURM_CONF"
+            f"no cluster found: there is none in {' or '.join(places)}, and /etc/slurm/slurm.conf does not exist. "
+            "Start one with `flurm start`, or set FLURM_CONF to a flurm.toml or SLURM_CONF to a slurm.conf"
         )
     if config.slurm_conf is not None and config.munge_key is None:
         key = SYSTEM_KEY
     return (
-        f"no credential for cluster {config.cluster_name} of {described}: nobody serves {' or '.join(sockets)}, and "
-        f"the key {key} cannot be read ({_why_unread(key)}). Does its controller run? On another machine than the "
-        "controller's it takes a munged with the cluster's key, or a copy of the key, named as munge_key in flurm.toml"
+        f"cannot create a credential for cluster {config.cluster_name} of {described}: no daemon is listening on "
+        f"{' or '.join(sockets)}, and the key {key} cannot be read ({_why_unread(key)}). Check that the controller "
+        "is running. On a host without a controller, run munged with the cluster's key, or set munge_key in "
+        "flurm.toml to a copy of the key"
     )
 
 
@@ -106,4 +107,4 @@ def _why_unread(path: str) -> str:
         Path(path).open("rb").close()
     except OSError as error:
         return error.strerror or str(error)
-    return "it is there now"
+    return "it has just become readable; try again"

@@ -44,7 +44,10 @@ class Printer:
             print("\n".join(VERSIONS))
             raise CommandError("", 0)
         if (version := versions.NEWEST if named == "latest" else versions.BY_NAME.get(named)) is None:
-            raise CommandError(f"{program}: error: no version {named}: there are {', '.join(VERSIONS)}, latest")
+            raise CommandError(
+                f"{program}: error: unknown data_parser version {named}; valid versions are "
+                f"{', '.join(VERSIONS)}, latest"
+            )
         self._call = Call(version, controller.config, self._ask, controller.signer)
         self._call.check_server = controller.check_server
 
@@ -94,7 +97,10 @@ class Printer:
     def _operation(self, path: str, area: str = "slurm") -> Operation:
         found = next(each for each in operations.AREAS[area] if each.route == f"GET {path}")
         if found.since > self._call.scene.version:
-            raise CommandError(f"{self._program}: error: this is in the versions from {versions.name(found.since)} on")
+            raise CommandError(
+                f"{self._program}: error: this output requires data_parser version "
+                f"{versions.name(found.since)} or newer"
+            )
         return found
 
     def _ask(self, msg_type: int, record: Record | None, release: int) -> Record:

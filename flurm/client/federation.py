@@ -52,14 +52,14 @@ def from_all(members: Sequence[Controller], load: Callable[[Controller], T]) -> 
         except Refused as error:
             return error
 
-    with pool("asks the clusters of a federation", len(members)) as asking:
+    with pool("queries federation clusters", len(members)) as asking:
         answers = list(zip(members, asking.map(tried, members), strict=True))
     failures = [(member, answer) for member, answer in answers if isinstance(answer, Refused)]
     if len(failures) == len(answers):
         raise failures[0][1]
     for member, error in failures:
         if error.number != Errno.ESLURM_INVALID_JOB_ID:
-            print(f"error: cluster {member.cluster} is left out: {error}", file=sys.stderr)
+            print(f"error: omitting cluster {member.cluster} from the output: {error}", file=sys.stderr)
     return [(member, answer) for member, answer in answers if not isinstance(answer, Refused)]
 
 

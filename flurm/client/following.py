@@ -78,13 +78,16 @@ def end_of(names: list[str], controller: Controller, say: Callable[[str], None])
             for job in filter(jobs.is_pending, found):
                 if (reason := jobs.reason_word(job.state_reason)) in _STUCK and (name, reason) not in told:
                     told.add((name, reason))
-                    say(f"job {jobs.job_id_text(job)} will not start by itself: {jobs.reason(job)}")
+                    say(f"job {jobs.job_id_text(job)} will not start without intervention: {jobs.reason(job)}")
             if all(map(jobs.is_over, found)):
                 del waited[name]
                 for job in sorted(found, key=lambda job: job.array_task_id):
                     if job.job_state & JobStateFlag.STAGE_OUT:
                         its = jobs.job_id_text(job)
-                        say(f"job {its} has ended, but its data are not staged out: {jobs.reason(job)}")
+                        say(
+                            f"job {its} has ended, but its burst buffer data has not been staged "
+                            f"out: {jobs.reason(job)}"
+                        )
                     yield job
 
 
@@ -114,11 +117,11 @@ def show_output(
         is_last = jobs.is_over(job) or not follows
         is_early = _is_made_ready(job)
         if (is_early or jobs.is_pending(job)) and (is_last or time.monotonic() > began_s + WAITS_S):
-            reason = "its nodes are being made ready" if is_early else jobs.reason(job)
+            reason = "its nodes are being prepared" if is_early else jobs.reason(job)
             has_reason = reason != "None"  # the scheduler has yet to look at it
             if reason != said and (has_reason or not follows):
                 is_stuck = follows and jobs.reason_word(job.state_reason) in _STUCK
-                does = "will not start by itself" if is_stuck else "waits"
+                does = "will not start without intervention" if is_stuck else "is pending"
                 say(f"job {name} {does}" + f": {(said := reason)}" * has_reason)
         if not follows and jobs.is_pending(job):
             _tell_of_last_run(job, say)
@@ -149,33 +152,33 @@ def show_outputs(name: str, controller: Controller, say: Callable[[str], None], 
             say(str(error))
             missing.append(task)
     for job in waiting:
-        say(f"job {jobs.job_id_text(job)} waits" + f": {jobs.reason(job)}" * (jobs.reason(job) != "None"))
+        say(f"job {jobs.job_id_text(job)} is pending" + f": {jobs.reason(job)}" * (jobs.reason(job) != "None"))
     if missing:
-        raise CommandError(f"output is missing of {found[0].array_job_id}_[{jobs.ranges(missing)}]")
+        raise CommandError(f"cannot read the output of array tasks {found[0].array_job_id}_[{jobs.ranges(missing)}]")
 
 
 def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
     """The record that has the output of this name. Raises CommandError."""
     if (whole := found[0].het_job_id) and not (found := [job for job in found if job.job_id == whole]):
-        raise CommandError(f"job {name} is a part of job {whole}, which has the output: name that one")
+        raise CommandError(f"job {name} is a component of heterogeneous job {whole}; specify {whole} to see the output")
     if target_of(name).tasks is None and (len(found) > 1 or found[0].array_task_str):
         first = min((task for job in found for task in tasks_of(job)), default=1)
-        raise CommandError(f"job {name} is an array: name one of its tasks, as in {found[0].array_job_id}_{first}")
+        raise CommandError(f"job {name} is an array: specify one of its tasks, such as {found[0].array_job_id}_{first}")
     if not found[0].batch_flag:
-        raise CommandError(f"job {name} has no script: its output goes to its srun; try `flurm sattach {name}.0`")
+        raise CommandError(f"job {name} is not a batch job, so its output goes to srun; try `flurm sattach {name}.0`")
     return found[0]
 
 
 def _show_or_explain(name: str, controller: Controller, say: Callable[[str], None], follows: bool) -> None:
     job = show_output(name, controller, say, follows=follows)
     if jobs.base(job) in _ENDS_IN_THE_QUEUE and not job.batch_host:
-        say(f"job {name} {_ENDS_IN_THE_QUEUE[jobs.base(job)]} while it waited")
+        say(f"job {name} {_ENDS_IN_THE_QUEUE[jobs.base(job)]} while pending")
         _tell_of_last_run(job, say)
 
 
 def _tell_of_last_run(job: wire.JobInfo, say: Callable[[str], None]) -> None:
     if job.restart_cnt and os.access(path := path_of(job, "stdout"), os.F_OK):
-        say(f"it has run before: see {path}")
+        say(f"the job was requeued; the output of its previous run is in {path}")
 
 
 def _is_made_ready(job: wire.JobInfo) -> bool:
@@ -196,7 +199,7 @@ def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wir
         if found and not (is_array and all(map(jobs.is_over, found.values()))):
             break
     if not found:
-        raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name}: no such job is known, or no longer")
+        raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name}: the job does not exist or has been purged")
     return list(found.values())
 
 
@@ -234,7 +237,7 @@ def _looks(
             if not error.passes:
                 raise
             if is_first:
-                say(f"{error}; trying until a controller answers")
+                say(f"{error}; retrying until a controller responds")
         else:
             yield waited
         if not waited:
@@ -250,4 +253,4 @@ _STUCK = (
     Reason.INVALID_ACCOUNT, Reason.INVALID_QOS, "AssocMaxWallDurationPerJobLimit", "QOSMaxWallDurationPerJobLimit",
 )  # fmt: skip
 """Reasons that last until somebody does something."""
-_ENDS_IN_THE_QUEUE: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "has missed its deadline"}
+_ENDS_IN_THE_QUEUE: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "missed its deadline"}

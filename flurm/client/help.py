@@ -26,9 +26,13 @@ class About(NamedTuple):
 
 ABOUT = {
     "sbatch": About("Submit a batch script.", "[SCRIPT [ARGUMENTS]]", runs_them=True),
-    "srun": About("Run tasks as a step of this job, or of a new one.", "COMMAND [ARGUMENTS]", runs_them=True),
-    "salloc": About("Have an allocation while a command or a shell runs here.", "[COMMAND]", runs_them=True),
-    "sattach": About("Join the input and output of a step that runs.", "JOB.STEP"),
+    "srun": About(
+        "Run parallel tasks as a step of the current job, or as a new job.", "COMMAND [ARGUMENTS]", runs_them=True
+    ),
+    "salloc": About(
+        "Allocate resources and hold them while a local command or shell runs.", "[COMMAND]", runs_them=True
+    ),
+    "sattach": About("Attach to the input and output of a running job step.", "JOB.STEP"),
     "sbcast": About("Copy a file to the nodes of a job.", "SOURCE DESTINATION"),
     "squeue": About("List the jobs and steps in the queue."),
     "sinfo": About("List partitions and the state of their nodes."),
@@ -36,20 +40,20 @@ ABOUT = {
     "scontrol": About(
         "Show and change jobs, nodes, partitions and reservations.", "[COMMAND [WORDS]]", signed_after="setdebugf"
     ),
-    "sacct": About("List jobs and steps, also those that ended long ago."),
-    "sacctmgr": About("List and change accounts, users, QOS, clusters, federations.", "[COMMAND ENTITY [WORDS]]"),
-    "sreport": About("Report who has used how much of a cluster.", "[AREA REPORT [WORDS]]"),
-    "sshare": About("List shares and usage along the tree of accounts."),
-    "sprio": About("Show what the priorities of waiting jobs are made of."),
+    "sacct": About("Show accounting data for current and finished jobs and steps."),
+    "sacctmgr": About("Manage accounts, users, QOS, clusters and federations.", "[COMMAND ENTITY [WORDS]]"),
+    "sreport": About("Generate usage reports from accounting data.", "[AREA REPORT [WORDS]]"),
+    "sshare": About("Show fair-share values and usage by account and user."),
+    "sprio": About("Show the priority factors of pending jobs."),
     "scrontab": About("List, edit or remove recurring jobs.", "[FILE]"),
-    "sstat": About("Show what the steps of a running job have used so far.", "[JOB[.STEP]...]"),
-    "sdiag": About("Show what the controller has counted of jobs, scheduling and requests."),
-    "strigger": About("Have a program run when something happens to a job, a node or a controller."),
+    "sstat": About("Show the resource usage of running job steps.", "[JOB[.STEP]...]"),
+    "sdiag": About("Show the controller's job, scheduler and RPC statistics."),
+    "strigger": About("Manage triggers, which run a program on a job, node or controller event."),
 }
 _INQUIRIES = {"help": "h", "usage": "", "version": "V"}
 _AS_COMMANDS = (Word("help", 2), Word("version", 4))
 _INQUIRY = re.compile(r"--[huv]|-\w*[huUV]")
-CONFIG_HELP = "The flurm.toml or slurm.conf of the cluster; default $FLURM_CONF, your own cluster, $SLURM_CONF."
+CONFIG_HELP = "Path to flurm.toml or slurm.conf. Defaults to $FLURM_CONF, then your personal cluster, then $SLURM_CONF."
 
 
 def options_of(name: str) -> tuple[Option, ...]:
@@ -85,9 +89,14 @@ def inquiry(name: str, argv: list[str], more: tuple[Option, ...] = ()) -> str | 
 def help_text(name: str) -> str:
     """The options of a command, one per line, shortest form first."""
     about = ABOUT[name]
-    lines = [f"Usage: {name} [OPTIONS] {about.operands}".rstrip(), f"{about.summary} Options as in Slurm:"]
+    lines = [
+        f"Usage: {name} [OPTIONS] {about.operands}".rstrip(),
+        f"{about.summary}\n\nOptions (same meaning as in Slurm):",
+    ]
     lines += [f"  {'' if each.short else '    '}{spelled(each)}" for each in options_of(name)]
-    return "\n".join([*lines, "and FLURM's own:", "      --config=FILE", f"{' ' * 10}{CONFIG_HELP}", *_commands(name)])
+    return "\n".join(
+        [*lines, "FLURM-specific options:", "      --config=FILE", f"{' ' * 10}{CONFIG_HELP}", *_commands(name)]
+    )
 
 
 def spelled(option: Option) -> str:
@@ -105,6 +114,9 @@ def _commands(name: str) -> Iterator[str]:
     import textwrap
 
     if vocabulary := _vocabulary_of(name):
-        yield "Without a command it reads one from each line of its input, up to `exit`; # begins a comment."
+        yield (
+            "If no command is given, commands are read from standard input, one per line, until "
+            "`exit`. # starts a comment."
+        )
     for heading, words in vocabulary.items():
         yield textwrap.fill(f"{heading}: {', '.join(words)}", 100, subsequent_indent="  ")

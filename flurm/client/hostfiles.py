@@ -43,7 +43,9 @@ def with_hostfiles(
         names = names_in(of_tasks, program, VARIABLE).split(",")
         tasks = int(text) if (text := options.get("ntasks") or "").isdecimal() else len(names)
         if len(names) < tasks and not may_have_fewer:
-            raise CommandError(f"{program}: error: {VARIABLE} names the nodes of {len(names)} tasks, not of {tasks}")
+            raise CommandError(
+                f"{program}: error: {VARIABLE} lists nodes for {len(names)} tasks, but {tasks} tasks were requested"
+            )
         found |= {"nodelist": ",".join(names[:tasks]), "distribution": "arbitrary"}
     return found
 
@@ -54,7 +56,7 @@ def names_in(path: str, program: str, option: str) -> str:
         lines = text_of(Path(path).read_bytes()).split("\n")
         if names := [name for number, line in enumerate(lines, 1) for name in _names(line, f"{path}, line {number}")]:
             return ",".join(names)
-        why = f"{path} names no node"
+        why = f"host file {path} contains no node names"
     except OSError as error:
         why = f"slurm_allocate_resources error opening file {path}, {error.strerror}"
     except ValueError as error:
@@ -66,7 +68,7 @@ def _names(line: str, where: str) -> list[str]:
     names: list[str] = []
     for word in _WORD.findall(line.partition("#")[0]):
         if not (found := _REPEATED.fullmatch(word)):
-            raise ValueError(f"{where}: expected names of nodes, such as n[1-4] or n1*2, found '{word}'")
+            raise ValueError(f"{where}: expected node names such as n[1-4] or n1*2, found '{word}'")
         try:
             names += [name for name in expand(found[1]) for _ in range(int(found[2] or 1))]
         except HostlistError as error:

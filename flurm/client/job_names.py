@@ -15,5 +15,5 @@ def own_id(name: str, controller: Controller) -> int:
     if name.isdecimal():
         return int(name)
     if (named := selected(name)).step_id.step_id != NO_VAL:
-        raise ValueError(f"{name} is a step")
+        raise ValueError(f"{name} is a step id, not a job id")
     return federation.runs(named, controller)[0]

@@ -12,7 +12,7 @@ from protocol.messages import TokenRequest, TokenResponse
 __all__ = ["NEEDED", "SHORTENED", "NoToken", "granted_lifespan_s", "lifespan_s", "login_token"]
 
 USUAL_S = 12 * 3600
-NEEDED = "this cluster's slurm.conf needs AuthAltTypes=auth/jwt, and jwt_key where it has jwks"
+NEEDED = "this cluster's slurm.conf needs AuthAltTypes=auth/jwt (and jwt_key in AuthAltParameters if jwks is set)"
 SHORTENED = "the new token expires with the token in SLURM_JWT; unset that variable to get a longer one"
 
 
@@ -28,7 +28,7 @@ def lifespan_s(config: Config) -> int:
 def login_token(ask: Callable[[TokenRequest], TokenResponse], config: Config, seconds: int = 0) -> str:
     """One for who asks. Raises NoToken, and what `ask` raises."""
     if not (token := ask(TokenRequest(lifespan=seconds or lifespan_s(config))).token):
-        raise NoToken(f"no token: {NEEDED}")
+        raise NoToken(f"cannot create a token: {NEEDED}")
     return token
 
 

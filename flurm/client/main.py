@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 __all__ = ["COMMANDS", "run"]
 
 COMMANDS = tuple(ABOUT)
-_NOBODY = "No controller answers at {}: {}`flurm doctor` looks for the reason."
+_NOBODY = "No controller is responding at {}. {}Run `flurm doctor` to diagnose the problem."
 _TELLING_TIMES = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
@@ -39,14 +39,14 @@ _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 def run(name: str, argv: list[str]) -> int:
     """Run a command with its arguments (without its name) and return its exit status."""
     if name not in COMMANDS:
-        raise ValueError(f"no command {name!r}; there are {', '.join(COMMANDS)}")
+        raise ValueError(f"unknown command {name!r}; valid commands are {', '.join(COMMANDS)}")
     controller = _Once()
     status = _run(name, argv, controller)
     if status and (hint := for_people(_NOBODY)) and controller.found is not None and controller.found.is_silent:
         from flurm.config.nearby import is_others
 
         where = ", ".join(f"{host}:{port}" for host, port in controller.found.addresses)
-        print(hint.lstrip().format(where, "" if is_others() else "`flurm start` starts one, "), file=sys.stderr)
+        print(hint.lstrip().format(where, "" if is_others() else "Start one with `flurm start`. "), file=sys.stderr)
     return status
 
 
@@ -118,7 +118,9 @@ def _without_config(name: str, argv: list[str]) -> list[str]:
 def _warn_of_variables(name: str) -> None:
     for variable in LACKED_VARIABLES.get(name, ()):
         if not says_no(os.environ.get(variable) or "no"):
-            print(f"{name}: Warning: {variable} does not count: FLURM's {name} has no such option", file=sys.stderr)
+            print(
+                f"{name}: Warning: {variable} is ignored: FLURM's {name} does not support this option", file=sys.stderr
+            )
 
 
 def _check_time_format(name: str, wanted: str) -> None:

@@ -77,7 +77,7 @@ def encode(path: str, payload: bytes, reader_uid: int = ANY) -> str:
     """Have the munged at `path` make a credential. Raises NotSetUp where it does not."""
     answer = _ask(path, EncodeRequest(payload, uid_restriction=reader_uid))
     if answer.error or not isinstance(answer, Sealed):
-        raise NotSetUp(f"munged at {path} refuses: {answer.text}")
+        raise NotSetUp(f"munged at {path} rejected the request: {answer.text}")
     return answer.credential.decode()
 
 
@@ -88,6 +88,6 @@ def _ask(path: str, request: EncodeRequest | DecodeRequest) -> Sealed | Opened:
         state_dir = Path(path).parent
         if not isinstance(error, PermissionError) and os.access(state_dir / "raft", os.F_OK):
             raise ControllerAway(
-                f"the controller on {state_dir}, which gives the credentials, is not answering"
+                f"cannot get a MUNGE credential: the controller with state directory {state_dir} is not responding"
             ) from error
-        raise NotSetUp(f"munged at {path} gives no credential: {error}") from error
+        raise NotSetUp(f"cannot get a credential from munged at {path}: {error}") from error

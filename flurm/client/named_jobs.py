@@ -24,11 +24,11 @@ _CUT_OFF = re.compile(r"([0-9]+)_\[[^]%]*(?:\.\.\.\])?")
 def target_of(name: str) -> Target:
     """Raises Refused."""
     if cut := _CUT_OFF.fullmatch(name):
-        advice = f"its list of tasks is cut off; {cut[1]} names the whole array"
+        advice = f"the task list is truncated; use {cut[1]} for the whole array"
         raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name!r}: {advice}")
     target = parse_target(name)
     if target is None or not re.fullmatch(JOB_ID, str(target.job_id)):
-        expected = "expected one such as 12, 12_3, 12_[3-5] or 12+0"
+        expected = "expected an id such as 12, 12_3, 12_[3-5] or 12+0"
         raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name!r}: {expected}")
     return target
 

@@ -162,7 +162,7 @@ class _Parser:
             return
 
     def _lacked(self, option: str) -> UsageError:
-        return self._error(f"option '{option}' is one that Slurm's {self.program} has and FLURM's has not")
+        return self._error(f"Slurm option '{option}' is not supported by FLURM's {self.program}")
 
     def _error(self, text: str) -> UsageError:
         return UsageError(f'{self.program}: {text}\nTry "{self.program} --help" for more information')

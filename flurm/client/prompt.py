@@ -80,7 +80,7 @@ def _lines(prompt: str) -> Iterator[str]:
             print()
             return
         except UnicodeDecodeError as error:
-            raise CommandError(f"error: the input is not in {error.encoding}") from None
+            raise CommandError(f"error: the input is not valid {error.encoding}") from None
         if not is_typed:
             print(line, flush=True)
         last = last if line == "!!" else line
@@ -95,7 +95,7 @@ def _spelled_as_option(program: str, line: str) -> str:
     if program not in _SETTINGS or not _SETTINGS[program][0].is_meant(name):
         return line
     if len(values) != 1 or values[0].count('"') % 2 or values[0].count("'") % 2:
-        raise CommandError(f"{program}: error: `{name}` takes one value; no further line is read")
+        raise CommandError(f"{program}: error: `{name}` requires exactly one value; the remaining input is ignored")
     return f"{_SETTINGS[program][1]} {values[0]}"
 
 
@@ -106,4 +106,4 @@ def _words(program: str, line: str) -> list[str]:
     try:
         return list(reader)
     except ValueError:
-        raise CommandError(f"{program}: error: a quote is not closed: {line}") from None
+        raise CommandError(f"{program}: error: unterminated quote: {line}") from None

@@ -44,14 +44,14 @@ class SackSigner(TokenSigner, frozen=True):
         """A token for a frame; all else in it is the daemon's. Raises NotSetUp."""
         token = self._ask(sack.create(payload or b"", restrict_uid, version), sack.token_in)
         if not token:
-            raise NotSetUp(f"the daemon at {' or '.join(self.paths)} refuses to make a token")
+            raise NotSetUp(f"the daemon at {' or '.join(self.paths)} refused to create an auth/slurm token")
         return token
 
     def sender_of(self, frame: Frame, peer: str) -> int:
         """The uid in a frame's token, once the daemon has found it genuine. Raises CredentialError, NotSetUp."""
         token = (frame.auth.token if frame.auth is not None else None) or ""
         if self._ask(sack.verify(token, frame.version), bytes.hex) != sack.GENUINE.hex():
-            raise CredentialError("the token does not hold")
+            raise CredentialError("the auth/slurm token is invalid")
         claims = claims_in(token)
         check_reader(claims.uid, claims.ruid, (self.uid,))
         check_body(frame, claims.data)
@@ -64,4 +64,4 @@ class SackSigner(TokenSigner, frozen=True):
                 return read(exchange(path, request))
             except (OSError, DecodeError) as error:
                 problems.append(f"{path}: {error}")
-        raise DaemonAway(f"no daemon makes tokens here ({'; '.join(problems)})")
+        raise DaemonAway(f"cannot reach a daemon that creates auth/slurm tokens on this host ({'; '.join(problems)})")

@@ -57,7 +57,10 @@ class _Loaded(Plugins):
         taken = {name for each in options_of(command) for name in each.longs}
         for each in loaded.options:
             if each.name in taken:
-                loaded.complain(f'spank: option "{each.name}" of {each.plugin} is one of {command} itself. Ignoring.')
+                loaded.complain(
+                    f'spank: option "{each.name}" of plugin {each.plugin} conflicts with a built-in '
+                    f"{command} option. Ignoring."
+                )
         self._by_dest = {f"spank {each.name}": each for each in loaded.options if each.name not in taken}
         self.options = tuple(
             Option(dest, "", (each.name,), Argument(each.has_arg)) for dest, each in self._by_dest.items()

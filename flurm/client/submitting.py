@@ -100,11 +100,11 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
     written = from_script(script.text, script.name, dict(from_environment(os.environ)))
     weaker = with_variables(written, dict(from_environment(os.environ, OPTIONS)))
     if odd := next((name for name in _OF_SBATCH_ALONE if name in weaker), None):
-        raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is for sbatch alone")
+        raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is supported only by sbatch")
     options = with_hostfiles(settled(weaker, gathered(given)), "sbatch")
     options = {name: value for name, value in options.items() if (name, value) not in _TO_ITSELF}
     if other := clusters.first_other(options.get("clusters"), controller):
-        raise CommandError(f"{script.name}: '{other}' is another cluster: sbatch alone submits there")
+        raise CommandError(f"{script.name}: '{other}' is another cluster; use sbatch to submit to it")
     return describe(options, script, submit_line, time.time(), without_tasks(os.environ))
 
 

@@ -39,8 +39,8 @@ _MAY_HAVE_NONE = (*_NOT_YET, errno.ENOTDIR)
 """The same, or what slurmd always says."""
 _NEVER: dict[int, str] = {
     errno.ELOOP: output_file.FOREIGN_LINK,
-    errno.ENOTDIR: "Slurm's slurmd gives no output",
-    Errno.ESLURM_USER_ID_MISSING: "the job is another user's",
+    errno.ENOTDIR: "Slurm's slurmd cannot serve job output",
+    Errno.ESLURM_USER_ID_MISSING: "the job belongs to another user",
 }
 """What a node says that will give none of it later either."""
 
@@ -83,7 +83,8 @@ class Output:
         if not job.batch_host:
             if must and self._sibling(job) is not None:
                 raise CommandError(
-                    f"cluster {job.cluster} does not tell where job {job.job_id} has run: see {path_of(job, stream)}"
+                    f"cluster {job.cluster} did not report which node ran job {job.job_id}; its output file is "
+                    f"{path_of(job, stream)}"
                 )
             return
         if why := unopened(job):
@@ -130,10 +131,10 @@ class Output:
             is_secret = isinstance(error, PermissionError) and number in _NEVER and job.user_id != os.getuid()
             if must or is_secret:
                 said = answer if number == error.errno else _NEVER.get(number, answer)
-                text = f"{path} cannot be had from {node} ({said}), nor here ({error.strerror})"
+                text = f"cannot read {path} from node {node} ({said}) or locally ({error.strerror})"
                 if jobs.base(job) == JobState.CANCELLED and error.errno == errno.ENOENT and number in _MAY_HAVE_NONE:
-                    why = f"job {jobs.job_id_text(job)} was cancelled, perhaps before its script began"
-                    text = f"no output is found at {path}" if number in _NOT_YET else text
+                    why = f"job {jobs.job_id_text(job)} was cancelled, possibly before its script started"
+                    text = f"no output file found at {path}" if number in _NOT_YET else text
                     raise Removed(f"{why}: {text}", job) from error
                 raise (Removed(text, job) if number == errno.ENOENT else CommandError(text)) from error
         return b"", False
@@ -146,7 +147,7 @@ def unopened(job: wire.JobInfo) -> str:
     streams = STREAMS[: 1 if job.std_err in (None, job.std_out) else 2]
     files = [f"write {path}" for path in dict.fromkeys(path_of(job, stream) for stream in streams)]
     files += [f"read {job.std_in}"] if job.std_in not in (None, os.devnull) else []
-    return f"its script has not run: {job.batch_host} could not {' or '.join(files)}"
+    return f"the batch script did not run: node {job.batch_host} could not {' or '.join(files)}"
 
 
 def is_configuring(job: wire.JobInfo) -> bool:

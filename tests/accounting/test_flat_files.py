@@ -160,23 +160,23 @@ def test_a_clean_load_takes_no_association_from_under_a_job(admin):
 
 
 BAD = {
-    "User - zoe:MaxJobs=many": "no count",
+    "User - zoe:MaxJobs=many": "not a valid count",
     "User - zoe:MaxJobs=": "no value",
     "User - zoe:MaxJob s=1": "Key=Value",
     "User - zoe:Colour=red": "Invalid key",
     "User - zoe:MaxJobs+=1": "association's QOS",
-    "User - zoe:QOS=nope": "no QOS",
-    "User - zoe:DefaultAccount=arts": "no user of",
-    "User - zoe:Coordinator=nope": "no account",
+    "User - zoe:QOS=nope": "unknown QOS",
+    "User - zoe:DefaultAccount=arts": "no association with",
+    "User - zoe:Coordinator=nope": "unknown account",
     "User - zoe MaxJobs=1": "one name",
     "User - zoe,max": "one name",
     "User - 'zoe": "quotes",
     "User - \u2018zoe\u2019": "plain quotes",
     "Usr - zoe": "one of Cluster",
-    "Parent - nope": "no line before it",
-    "Parent - optics:MaxJobs=1": "name alone",
-    "Account - physics": "line 5 says something else",
-    "Account - root:Description=top": "limits alone",
+    "Parent - nope": "not defined by an earlier line",
+    "Parent - optics:MaxJobs=1": "only the account name",
+    "Account - physics": "conflicts with line 5",
+    "Account - root:Description=top": "only limits",
     "Cluster - other": "one cluster",
 }
 
@@ -200,7 +200,7 @@ def test_an_ordinary_user_neither_loads_nor_dumps(admin, monkeypatch):
     with pytest.raises(ValueError, match="line 1: "):
         admin.load(TURNED)
     monkeypatch.setattr("flurm.client.texts.user_name", lambda _: "ben")
-    with pytest.raises(ValueError, match="for operators"):
+    with pytest.raises(ValueError, match="only operators"):
         admin.dump()
 
 

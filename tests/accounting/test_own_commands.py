@@ -194,7 +194,7 @@ def test_our_sstat_and_sdiag_tell_of_a_running_job_what_slurms_tell():
             assert office.tries(f"flurm sstat {words}", "alice") == office.tries(f"sstat {words}", "alice")
         assert office.does("flurm sstat -nPi -j 70000_1.0", "alice") == office.does(f"sstat -nPi {job}", "alice")
         strangers = office.tries(f"flurm sstat -n {job}", "bob")
-        assert not strangers.stdout and "n1 does not tell of" in strangers.stderr
+        assert not strangers.stdout and "from node n1:" in strangers.stderr
         assert office.tries("flurm sdiag -r", "alice") == office.tries("sdiag -r", "alice")
         assert office.does("flurm sdiag | grep ^Jobs") == office.does("sdiag | grep ^Jobs")
         assert '"jobs_running": 1' in office.does("flurm sdiag --json")
@@ -317,31 +317,31 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
     [
         ("sacct -o nothing", "Invalid field"),
         ("sacct -j x", "Bad job/step"),
-        ("sacct --units=x", "there are K, M"),
-        ("sacct -s R,CG", "not kept in the history"),
+        ("sacct --units=x", "valid units are K, M"),
+        ("sacct -s R,CG", "not recorded in accounting"),
         ("sacct -F odd", "Invalid job flag"),
         ("sstat -j 1.x", "Bad job/step"),
         ("sacctmgr -ri add account x", "readonly"),
         ("sacctmgr show event state=odd", "Invalid node state"),
-        ("sacct -I many", "no count"),
+        ("sacct -I many", "not a number"),
         ("sacctmgr -i modify qos high set flags=odd", "Invalid flag"),
         ("sacct -S never", "Invalid time"),
-        ("sacctmgr -i delete user", "name the"),
+        ("sacctmgr -i delete user", "specify the"),
         ("sacctmgr -i d cluster nosuch", "may be delete or dump"),
         ("sacctmgr -i re account nosuch", "may be remove or reconfigure"),
-        ("sacctmgr -i delete user bob account=", "names nothing"),
-        ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS, flags"),
-        ("sreport node sizes", "there are cluster, job"),
+        ("sacctmgr -i delete user bob account=", "requires a value"),
+        ("sacctmgr -i modify user bob set maxjobs+=1", "only to QOS, flags"),
+        ("sreport node sizes", "valid values are cluster, job"),
         ("sreport cluster utilization users=bob", "Invalid option"),
-        ("sreport job sizes grouping=few", "expected counts"),
+        ("sreport job sizes grouping=few", "list of CPU counts"),
         ("sacct -S 2024-02-02 -E 2024-02-01", "after end time"),
         ("sacct -j 1 -S now+4hours", "after end time"),
-        ("sacct -B", "that -j names"),
+        ("sacct -B", "require a job list"),
         ("sacct -o state%x", "Invalid width"),
         ("sacctmgr -i modify qos high set grptres=cpu=many", "expected a count"),
-        ("sprio 7", "-j names jobs"),
+        ("sprio 7", "-j to select jobs"),
         ("sprio -j seven", "Invalid job id"),
-        ("sshare bob", "-u names users"),
+        ("sshare bob", "-u to select users"),
     ],
 )
 def test_what_they_do_not_know_is_refused(office, command, said):

@@ -75,7 +75,7 @@ def test_what_is_not_there_is_not_modified(sacctmgr, line):
 def test_a_mistake_is_not_taken_for_a_second_run(sacctmgr):
     with pytest.raises(TurnedDown, match="No account nope"):
         sacctmgr("add user ann account=lab,nope")
-    with pytest.raises(ValueError, match="say what to change"):
+    with pytest.raises(ValueError, match="specify what to change"):
         sacctmgr("modify account lab")
 
 
@@ -140,13 +140,13 @@ def test_an_account_alone_chooses_the_associations_of_its_users(sacctmgr):
     ],
 )
 def test_no_change_reaches_users_whom_it_does_not_choose(sacctmgr, line):
-    with pytest.raises(ValueError, match="name the"):
+    with pytest.raises(ValueError, match="specify the"):
         sacctmgr(line)
 
 
 @pytest.mark.parametrize("whom", ["where name= account=lab", "'' where account=lab", "where account="])
 def test_an_empty_name_empties_no_account(sacctmgr, whom):
-    with pytest.raises(ValueError, match="name"):
+    with pytest.raises(ValueError, match=r"requires a value|specify the"):
         sacctmgr(f"delete user {whom}")
 
 
@@ -185,17 +185,17 @@ def test_a_key_that_comes_again_names_more(sacctmgr, line, listed, then):
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("modify user ann set qos=normal qos-=normal", "two ways"),
-        ("modify qos normal set flags+=nodecay flags-=noreserve", "two ways"),
-        ("modify user ann set qos=-1", "give no value"),
-        ("modify qos normal set usagefactor=-2", "no factor"),
-        ("modify qos normal set usagefactor=0,5", "no factor"),
-        ("modify qos normal set limitfactor=half", "no factor"),
-        ("modify qos normal set usagethreshold=5%", "no factor"),
+        ("modify user ann set qos=normal qos-=normal", "conflicting assignments"),
+        ("modify qos normal set flags+=nodecay flags-=noreserve", "conflicting assignments"),
+        ("modify user ann set qos=-1", "use an empty value"),
+        ("modify qos normal set usagefactor=-2", "not a valid factor"),
+        ("modify qos normal set usagefactor=0,5", "not a valid factor"),
+        ("modify qos normal set limitfactor=half", "not a valid factor"),
+        ("modify qos normal set usagethreshold=5%", "not a valid factor"),
         ("modify qos normal set preemptmode=cancel,requeue", "only gang and within"),
-        ("modify account lab set grptres=cpu+=2", "not the difference"),
-        ("add coordinator account=nope names=ann", "no account 'nope'"),
-        ("add coordinator account=lab names=nobody", "no user 'nobody'"),
+        ("modify account lab set grptres=cpu+=2", "relative TRES changes"),
+        ("add coordinator account=nope names=ann", "unknown account 'nope'"),
+        ("add coordinator account=lab names=nobody", "unknown user 'nobody'"),
     ],
 )
 def test_what_would_not_be_done_as_typed_is_refused(sacctmgr, line, why):
@@ -210,7 +210,7 @@ def test_a_limit_is_taken_away_without_a_sign_which_slurmdbd_would_subtract():
 
 def test_a_default_account_that_is_none_of_the_users_is_refused_though_slurmdbd_takes_it():
     slurmdbd = SimpleNamespace(ask=lambda *_: wire.DbdLines(["ann"]), items=lambda *_: [])
-    with pytest.raises(ValueError, match="ann is no user of the account 'shop'"):
+    with pytest.raises(ValueError, match="ann is not in account 'shop'"):
         change("modify", ["user", "ann", "set", "defaultaccount=shop"], slurmdbd)
 
 

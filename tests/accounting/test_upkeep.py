@@ -35,19 +35,19 @@ def test_a_resource_is_shared_counted_and_taken_away(sacctmgr, ledger):
 @pytest.mark.parametrize(
     ("line", "told"),
     [
-        ("delete resource", "name the resources"),
-        ("delete resource cad cluster=", "names nothing"),
-        ("delete resource cad@slurmdb", "server apart"),
+        ("delete resource", "specify the resources"),
+        ("delete resource cad cluster=", "requires a value"),
+        ("delete resource cad@slurmdb", "server separately"),
         ("add resource new", "count=N"),
-        ("add resource new count=-1", "no count"),
-        ("add resource cad cluster=cluster", "go together"),
-        ("add resource cad cluster=far allowed=5", "no cluster 'far'"),
-        ("add resource cad cluster=cluster allowed=101", "more of 'cad'"),
-        ("add resource cad cluster=cluster allowed=1 count=9", "there are 4"),
-        ("modify resource cad set allowed=5", "whose share"),
+        ("add resource new count=-1", "not a valid count"),
+        ("add resource cad cluster=cluster", "specified together"),
+        ("add resource cad cluster=far allowed=5", "unknown cluster 'far'"),
+        ("add resource cad cluster=cluster allowed=101", "exceed the total count of resource 'cad'"),
+        ("add resource cad cluster=cluster allowed=1 count=9", "exists with count 4"),
+        ("modify resource cad set allowed=5", "applies to a cluster"),
         ("modify resource cad set server=other", "before `set`"),
-        ("modify user ann set newname=", "names nothing"),
-        ("modify user ann set newname=eve maxjobs=1", "of its own"),
+        ("modify user ann set newname=", "requires a value"),
+        ("modify user ann set newname=eve maxjobs=1", "separate command"),
         ("rollup 2024-02-02 2024-02-01", "a later end"),
     ],
 )
@@ -68,7 +68,7 @@ def test_a_user_with_a_new_name_keeps_his_associations(sacctmgr):
 def test_a_scripts_next_command_is_not_taken_for_a_no(sacctmgr, monkeypatch):
     sacctmgr("ping")
     monkeypatch.setattr("sys.stdin", io.StringIO("add qos one\nadd qos two\n"))
-    with pytest.raises(ValueError, match="'add qos two' was read as the answer"):
+    with pytest.raises(ValueError, match="confirmation prompt, found 'add qos two'"):
         command.run([], lambda: None)
 
 
@@ -89,7 +89,7 @@ def test_nor_is_any_while_the_controller_is_away():
     def away(*_):
         raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
 
-    with pytest.raises(ValueError, match="does not say which jobs"):
+    with pytest.raises(ValueError, match="cannot get the job list"):
         runaways_among([wire.DbJob(jobid=1, submit=10)], away)
 
 

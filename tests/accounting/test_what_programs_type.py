@@ -84,7 +84,7 @@ def test_an_empty_partition_in_quotes_is_the_association_without_one(sacctmgr):
 
 @pytest.mark.parametrize("slip", ["partition=", """'account=""'""", """'""'"""])
 def test_what_is_left_empty_still_chooses_nobody(sacctmgr, slip):
-    with pytest.raises(ValueError, match="names nothing"):
+    with pytest.raises(ValueError, match="requires a value"):
         sacctmgr(f"delete user ann {slip}")
 
 
@@ -97,7 +97,7 @@ def test_a_note_is_added_to_a_job_that_has_ended(ledger, sacctmgr):
     noted, _ = ledger.run(), ledger.run()
     sacctmgr(f"update job where jobid={noted} set AdminComment=JS1:Ab+/== DerivedExitCode=256")
     assert [(job.admin_comment, job.derived_ec) for job in ledger.sacct()] == [("JS1:Ab+/==", 256), (None, 0)]
-    with pytest.raises(ValueError, match="name the jobs"):
+    with pytest.raises(ValueError, match="specify the jobs"):
         sacctmgr("modify job where jobid= set comment=all")
 
 

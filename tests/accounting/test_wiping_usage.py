@@ -56,9 +56,9 @@ def test_the_usage_of_those_named_is_wiped_once_that_is_confirmed(wiped_by, line
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("account set rawusage=0", "name the"),
+        ("account set rawusage=0", "specify the"),
         ("account lab set rawusage=", "only be set to 0"),
-        ("account lab set rawusage=0 grpjobs=1", "of its own"),
+        ("account lab set rawusage=0 grpjobs=1", "separate command"),
         ("account lab cluster=far set rawusage=0", "'far'"),
     ],
 )

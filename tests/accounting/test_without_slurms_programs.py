@@ -31,8 +31,8 @@ def test_a_resource_goes_back_to_percentages(sacctmgr):
 @pytest.mark.parametrize(
     ("line", "told"),
     [
-        ("add resource cad server=host:27000 count=4", "no job could ask"),
-        ("add resource 'star ccm' count=4", "no job could ask"),
+        ("add resource cad server=host:27000 count=4", "invalid license name"),
+        ("add resource 'star ccm' count=4", "invalid license name"),
         ("modify user ann set newname=eve,ida", "one name"),
         ("archive load file=", "archive load FILE"),
         ("archive dump", "accounting_purge"),

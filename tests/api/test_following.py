@@ -56,42 +56,44 @@ def test_none_is_no_reason_to_wait(answering):
     said = []
     following.show_output("7", answering(waits(0), waits(JobReason(1)), OVER), said.append, follows=True)
     following.show_output("7", answering(waits(0)), said.append, follows=False)
-    assert said == ["job 7 waits: Priority", "job 7 waits"]
+    assert said == ["job 7 is pending: Priority", "job 7 is pending"]
 
 
 def test_a_wait_that_would_never_end_by_itself_says_so_once(answering):
     said, in_vain = [], waits(JobReason.DEP_INVALID)
     list(following.end_of(["7"], answering(waits(JobReason(1)), in_vain, in_vain, OVER), said.append))
-    assert said == ["job 7 will not start by itself: DependencyNeverSatisfied"]
+    assert said == ["job 7 will not start without intervention: DependencyNeverSatisfied"]
 
 
 def test_so_does_a_run_that_would_never_begin(answering):
     said, too_large = [], waits(JobReason.PART_CONFIG)
     following.show_output("7", answering(waits(JobReason(1)), too_large, too_large, OVER), said.append, follows=True)
-    assert said == ["job 7 waits: Priority", "job 7 will not start by itself: PartitionConfig"]
+    assert said == ["job 7 is pending: Priority", "job 7 will not start without intervention: PartitionConfig"]
 
 
 def test_a_hold_is_called_as_squeue_calls_it(answering):
     said, held = [], replace(waits(JobReason.HELD_USER), state_desc="launch failed requeued held")
     list(following.end_of(["7"], answering(held, OVER), said.append))
-    assert said == ["job 7 will not start by itself: launch failed requeued held"]
+    assert said == ["job 7 will not start without intervention: launch failed requeued held"]
 
 
 def test_a_job_whose_nodes_are_not_ready_has_no_output_yet(answering):
     said, booting = [], replace(RUNS, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
     following.show_output("7", answering(booting), said.append, follows=False)
-    assert said == ["job 7 waits: its nodes are being made ready"]
+    assert said == ["job 7 is pending: its nodes are being prepared"]
 
 
 def test_a_slurmd_is_said_to_give_no_output(answering, monkeypatch, tmp_path):
     monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(errno.ENOTDIR))
-    with pytest.raises(CommandError, match=r"from n1 \(Slurm's slurmd gives no output\), nor here \(No such file"):
+    with pytest.raises(
+        CommandError, match=r"from node n1 \(Slurm's slurmd cannot serve job output\) or locally \(No such file"
+    ):
         following.show_output("7", answering(replace(RUNS, work_dir=str(tmp_path))), print, follows=False)
 
 
 @pytest.mark.parametrize(
     ("number", "said"),
-    [(Errno.ESLURM_USER_ID_MISSING, "the job is another user's"), (errno.ENOTDIR, "gives no output")],
+    [(Errno.ESLURM_USER_ID_MISSING, "the job belongs to another user"), (errno.ENOTDIR, "cannot serve job output")],
 )
 def test_output_that_is_another_users_secret_is_not_taken_for_none_yet(answering, monkeypatch, number, said):
     def denied(*_):
@@ -109,7 +111,10 @@ def test_a_job_that_waits_again_tells_where_its_last_output_is(answering, tmp_pa
     following.show_output("7", answering(again), said.append, follows=False)
     (tmp_path / "out").touch()
     following.show_output("7", answering(again), said.append, follows=False)
-    assert said == [*["job 7 waits: Priority"] * 2, f"it has run before: see {tmp_path}/out"]
+    assert said == [
+        *["job 7 is pending: Priority"] * 2,
+        f"the job was requeued; the output of its previous run is in {tmp_path}/out",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -129,36 +134,39 @@ def test_a_job_that_waits_again_tells_where_its_last_output_is(answering, tmp_pa
 def test_wait_tells_of_other_reasons_that_last(answering, word):
     said, (number,) = [], (each for each in JobReason if each.text == word)
     list(following.end_of(["7"], answering(waits(number), OVER), said.append))
-    assert said == [f"job 7 will not start by itself: {word}"]
+    assert said == [f"job 7 will not start without intervention: {word}"]
 
 
 def test_wait_tells_that_the_data_are_not_staged_out(answering):
     said, state = [], JobState.COMPLETE | JobStateFlag.STAGE_OUT
     list(following.end_of(["7"], answering(replace(RUNS, job_state=state, state_desc="full")), said.append))
-    assert said == ["job 7 has ended, but its data are not staged out: full"]
+    assert said == ["job 7 has ended, but its burst buffer data has not been staged out: full"]
 
 
 def test_who_follows_a_job_is_told_once_that_its_nodes_are_not_ready(answering):
     said, booting = [], replace(RUNS, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
     following.show_output("7", answering(booting, booting, OVER), said.append, follows=True)
-    assert said == ["job 7 waits: its nodes are being made ready"]
+    assert said == ["job 7 is pending: its nodes are being prepared"]
 
 
 def test_a_job_in_its_prolog_may_have_no_output_yet(answering, monkeypatch, tmp_path):
     monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(Errno.ESLURM_INVALID_JOB_ID))
     said, early = [], replace(RUNS, state_reason=JobReason.PROLOG, work_dir=str(tmp_path))
     following.show_output("7", answering(early), said.append, follows=False)
-    assert said == ["job 7 waits: its nodes are being made ready"]
+    assert said == ["job 7 is pending: its nodes are being prepared"]
 
 
 @pytest.mark.parametrize(
-    ("state", "how"), [(JobState.CANCELLED, "was cancelled"), (JobState.DEADLINE, "has missed its deadline")]
+    ("state", "how"), [(JobState.CANCELLED, "was cancelled"), (JobState.DEADLINE, "missed its deadline")]
 )
 def test_a_job_that_has_ended_in_the_queue_tells_so_and_where_its_last_output_is(answering, tmp_path, state, how):
     said, ended = [], replace(waits(0), job_state=state, restart_cnt=1, work_dir=str(tmp_path), std_out="out")
     (tmp_path / "out").touch()
     following.show_outputs("7", answering(ended), said.append, follows=False)
-    assert said == [f"job 7 {how} while it waited", f"it has run before: see {tmp_path}/out"]
+    assert said == [
+        f"job 7 {how} while pending",
+        f"the job was requeued; the output of its previous run is in {tmp_path}/out",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -173,7 +181,7 @@ def test_python_does_not_call_a_death_by_signal_a_failed_launch(status, reason):
 def test_a_job_that_was_cancelled_in_its_prolog_tells_why_it_may_have_no_file(answering, monkeypatch, tmp_path, number):
     monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(number))
     ended = replace(RUNS, job_state=JobState.CANCELLED, work_dir=str(tmp_path))
-    with pytest.raises(written.Removed, match=r"^job 7 was cancelled, perhaps before its script began: .*slurm-7"):
+    with pytest.raises(written.Removed, match=r"^job 7 was cancelled, possibly before its script started: .*slurm-7"):
         following.show_outputs("7", answering(ended), print, follows=False)
 
 

@@ -80,11 +80,11 @@ def test_a_name_that_means_no_job_is_refused(controller, name):
 
 def test_output_is_shown_of_the_first_part_and_of_each_task_of_a_range(controller):
     assert said(logs, "20+0") == ["20"]
-    assert said(logs, "12_[4,7-8]") == ["flurm: job 12_4:", "14", "flurm: job 12_[7-8] waits: Priority"]
+    assert said(logs, "12_[4,7-8]") == ["flurm: job 12_4:", "14", "flurm: job 12_[7-8] is pending: Priority"]
 
 
 def test_the_task_that_is_proposed_is_one_of_the_array(controller):
-    with pytest.raises(CommandError, match="as in 12_4"):
+    with pytest.raises(CommandError, match="such as 12_4"):
         said(logs, "12")
 
 
@@ -157,7 +157,7 @@ def test_a_task_whose_file_is_gone_does_not_hide_the_output_of_the_next(controll
 
 
 def test_logs_tells_of_a_job_that_was_cancelled_before_its_start(controller):
-    assert said(logs, "12_5")[-1] == "flurm: job 12_5 was cancelled while it waited"
+    assert said(logs, "12_5")[-1] == "flurm: job 12_5 was cancelled while pending"
 
 
 @pytest.mark.parametrize(("option", "example"), [("--time=2x", "2:00:00"), ("--mem=1.5G", "1500M")])

@@ -121,7 +121,7 @@ def test_who_has_another_key_is_told_so(cluster, tmp_path):
     Path("munge.key").touch(0o600)
     Path("munge.key").write_bytes(b"another" * 9)
     Path("flurm.toml").write_text(cluster.config.read_text())
-    with pytest.raises(flurm.Refused, match=f"takes no credential made with the key {tmp_path}"):
+    with pytest.raises(flurm.Refused, match=f"rejected the credential created with the key {tmp_path}"):
         flurm.Cluster("flurm.toml").jobs()
 
 
@@ -131,10 +131,10 @@ def test_whose_token_is_refused_is_told_that_it_may_have_expired(cluster, monkey
     token = subprocess.check_output([*scontrol, "token", "lifespan=1"], text=True)
     monkeypatch.setenv(*token.strip().split("=", 1))
     time.sleep(2.1)
-    with pytest.raises(flurm.Refused, match="SLURM_JWT: it has expired"):
+    with pytest.raises(flurm.Refused, match="SLURM_JWT: the token has expired"):
         flurm.jobs()
     said = subprocess.run([*scontrol, "show", "jobs"], capture_output=True, text=True, check=False).stderr
-    assert "SLURM_JWT: it has expired" in said
+    assert "SLURM_JWT: the token has expired" in said
 
 
 def test_many_calls_share_few_jobs_and_leave_nothing(cluster):
@@ -493,11 +493,11 @@ def test_output_that_the_job_has_cut_off_is_followed_from_its_beginning(cluster,
 
 @thorough_only
 def test_a_job_that_cannot_open_its_files_says_which(cluster):
-    with pytest.raises(flurm.JobFailed, match=r"has not run: n1 could not write /\S+out or read /proc/none$"):
+    with pytest.raises(flurm.JobFailed, match=r"did not run: node n1 could not write /\S+out or read /proc/none$"):
         flurm.submit("true", input="/proc/none").wait(check=True)
-    with pytest.raises(flurm.Error, match=r"has not run: n1 could not write /proc/slurm-\d+.out$"):
+    with pytest.raises(flurm.Error, match=r"did not run: node n1 could not write /proc/slurm-\d+.out$"):
         list(flurm.submit("true", chdir="/proc").follow())
-    with pytest.raises(flurm.WorkerLost, match="has not run: n1 could not write /proc/slurm-"):
+    with pytest.raises(flurm.WorkerLost, match="did not run: node n1 could not write /proc/slurm-"):
         flurm.map(abs, [1], chdir="/proc")
 
 

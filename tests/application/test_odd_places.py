@@ -120,7 +120,7 @@ def test_a_spool_in_which_nothing_may_be_executed_is_refused(tmp_path):
 def test_run_ends_as_its_job_has_though_that_has_removed_its_output(tmp_path):
     done = shell(tmp_path, 'flurm start >&2; for n in 0 3; do flurm run "rm slurm-*; exit $n"; echo $?; done')
     assert done.stdout == "0\n3\n", done.stderr
-    assert "cannot be had" in done.stderr
+    assert "cannot read" in done.stderr and "or locally" in done.stderr
 
 
 def test_the_backslash_of_a_domain_user_reaches_slurms_commands():

@@ -72,7 +72,7 @@ def test_a_socket_that_is_served_is_left_alone(user, path):
 def test_a_private_cluster_does_not_take_the_machines_socket(path):
     assert sack_socket.serve(path, Config(), DAEMON, lambda: False) is None
     assert not Path(path).parent.exists()
-    with pytest.raises(NotSetUp, match="no daemon makes tokens"):
+    with pytest.raises(NotSetUp, match="cannot reach a daemon that creates"):
         frame_of(SackSigner.at([path]))
 
 

@@ -45,7 +45,7 @@ def test_filters_count(listed, words, ids):
 
 
 def test_what_the_file_cannot_answer_is_refused(listed):
-    with pytest.raises(CommandError, match="--reason is for the history"):
+    with pytest.raises(CommandError, match="--reason cannot be used with --completion"):
         listed("--reason=Priority")
     with pytest.raises(CommandError, match="filetxt"):
         sacct.run(["-c"], Submissions)

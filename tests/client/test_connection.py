@@ -125,7 +125,7 @@ def test_who_submits_is_told_where_his_job_may_be_there(monkeypatch, first, seco
     controller, _ = answering(monkeypatch, c1=first, c2=second)
     with pytest.raises(Refused) as refused:
         controller.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription())
-    assert ("look for it" in (refused.value.message or "")) == may_be_there
+    assert ("check squeue" in (refused.value.message or "")) == may_be_there
 
 
 def test_a_job_whose_nodes_boot_is_not_given_up_while_the_controllers_are_away(monkeypatch):
@@ -209,7 +209,7 @@ def test_a_controller_that_stays_busy_is_given_up(monkeypatch):
 @pytest.mark.parametrize(
     ("script", "said"),
     [
-        ((rpc.Unreachable, ReturnCode(errno.EAGAIN)), "look for it"),
+        ((rpc.Unreachable, ReturnCode(errno.EAGAIN)), "check squeue"),
         ((ReturnCodeText(return_code=errno.EAGAIN, err_msg="takes 2 jobs per user"),), "2 jobs"),
     ],
 )

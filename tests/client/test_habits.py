@@ -67,7 +67,7 @@ def test_variables_choose_the_exit_status_of_a_refusal(monkeypatch, number, stat
 
 def test_srun_joins_a_task_of_an_array_by_the_name_that_squeue_shows():
     assert parts.job_id_of({"jobid": "7_1"}, Listing(), Voice("srun")) == 8
-    with pytest.raises(CommandError, match="7_2 does not run"):
+    with pytest.raises(CommandError, match="7_2 is not running"):
         parts.job_id_of({"jobid": "7_2"}, Listing(), Voice("srun"))
 
 
@@ -86,7 +86,7 @@ def test_a_folder_that_was_removed_under_the_shell_is_named_as_the_cause(tmp_pat
 def test_a_script_that_asks_for_memory_in_two_ways_is_told_which_counts(tmp_path, capfd, typed, is_told):
     (script := tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --mem-per-cpu=2G --mem=1G\n")
     assert submitted(*typed, str(script)).pn_min_memory == 1024
-    assert ("only --mem counts" in capfd.readouterr().err) is is_told
+    assert ("using only --mem\n" in capfd.readouterr().err) is is_told
 
 
 def test_signal_0_warns_nobody_and_is_refused():

@@ -36,14 +36,14 @@ def test_the_variables_file_places_each_task(hosts, monkeypatch):
     assert submitted("--wrap=true").task_dist == TaskDistribution.ARBITRARY
     assert in_force([("ntasks", "2")])["nodelist"] == "n2,n1"
     assert "distribution" not in in_force([("nodelist", "n4")])
-    with pytest.raises(CommandError, match="5 tasks, not of 6"):
+    with pytest.raises(CommandError, match="5 tasks, but 6"):
         in_force([("ntasks", "6")])
 
 
 def test_a_step_has_the_tasks_of_its_file_where_its_job_has_more(hosts):
     variables = {"SLURM_HOSTFILE": hosts, "SLURM_JOB_ID": "7", "SLURM_NTASKS": "6"}
     assert in_force([], variables)["nodelist"] == "n2,n1,n3,n2,n2"
-    with pytest.raises(CommandError, match="5 tasks, not of 6"):
+    with pytest.raises(CommandError, match="5 tasks, but 6"):
         in_force([("ntasks", "6")], variables)
 
 
@@ -53,7 +53,7 @@ def test_a_file_may_come_from_windows(tmp_path, encoding):
     assert with_hostfiles({"nodefile": str(tmp_path / "hosts")}, "srun") == {"nodelist": "n1,n2"}
 
 
-@pytest.mark.parametrize(("text", "said"), [("n1\nn2 slots=4\n", "line 2.*'slots=4'"), ("# none\n", "names no node")])
+@pytest.mark.parametrize(("text", "said"), [("n1\nn2 slots=4\n", "line 2.*'slots=4'"), ("# none\n", "no node names")])
 def test_what_is_no_list_of_nodes_is_refused(tmp_path, text, said):
     (tmp_path / "hosts").write_text(text)
     with pytest.raises(CommandError, match=said):
@@ -73,7 +73,7 @@ def test_every_program_of_multi_prog_gets_its_task(tmp_path):
 
 def test_a_script_whose_lines_end_in_returns_alone_is_refused(tmp_path):
     (tmp_path / "job").write_bytes(b"#!/bin/sh\r#SBATCH -n 4\rtrue\r")
-    with pytest.raises(CommandError, match="one line"):
+    with pytest.raises(CommandError, match="for line breaks"):
         submitted(str(tmp_path / "job"))
 
 

@@ -9,13 +9,13 @@ from flurm.client.options import UsageError, parse
 
 @pytest.mark.parametrize(("name", "word"), [("srun", "--threads=4"), ("sbatch", "--segment"), ("sbcast", "--exclude")])
 def test_one_that_is_lacked_is_no_slip_and_no_beginning_of_another(name, word):
-    with pytest.raises(UsageError, match=f"'{word.partition('=')[0]}' is one that Slurm's {name} has and FLURM's"):
+    with pytest.raises(UsageError, match=f"'{word.partition('=')[0]}' is not supported by FLURM's {name}"):
         parse(name, options_of(name), [word])
 
 
 @pytest.mark.parametrize(("name", "word"), [("srun", "-lT4"), ("srun", "-Z"), ("sbcast", "-w")])
 def test_nor_is_its_letter(name, word):
-    with pytest.raises(UsageError, match=f"option '-[TZw]' is one that Slurm's {name} has and FLURM's"):
+    with pytest.raises(UsageError, match=f"option '-[TZw]' is not supported by FLURM's {name}"):
         parse(name, options_of(name), [word])
 
 

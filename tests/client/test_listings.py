@@ -69,7 +69,7 @@ def test_the_host_of_an_allocation_is_where_it_was_asked_for():
 def test_the_output_of_a_heterogeneous_job_is_that_of_its_first_part():
     first, second = (JobInfo(job_id=number, het_job_id=7, batch_flag=1) for number in (7, 8))
     assert following.one_with_a_script("7", [second, first]) is first
-    with pytest.raises(CommandError, match="job 8 is a part of job 7"):
+    with pytest.raises(CommandError, match="job 8 is a component of heterogeneous job 7"):
         following.one_with_a_script("8", [second])
 
 

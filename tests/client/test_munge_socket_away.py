@@ -52,5 +52,5 @@ def test_the_owner_of_the_key_goes_on_talking_with_nodes(signer):
 
 def test_a_munged_that_is_away_is_named(signer):
     Path(signer.path).with_name("raft").rmdir()
-    with pytest.raises(NotSetUp, match=r"munged at .* gives no credential"):
+    with pytest.raises(NotSetUp, match="cannot get a credential from munged at"):
         Controller([("127.0.0.1", 1)], signer).ask(MessageType.REQUEST_PING)

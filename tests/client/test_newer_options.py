@@ -65,8 +65,8 @@ def test_a_job_lists_the_numbers_of_nodes_that_it_can_use(listed, least, most):
 @pytest.mark.parametrize(
     ("word", "said"),
     [("-N1,,2", "not a valid node count"), ("-N4-2:1", "not a valid node count"), ("-N1-4:0", "not a valid node count"),
-     ("-N0,1", "not a valid node count"), ("--tres-bind=gres/nic:closest", "gres/gpu:HOW alone"),
-     ("--tres-bind=gres/gpu:none+gres/nic:none", "gres/gpu:HOW alone")],
+     ("-N0,1", "not a valid node count"), ("--tres-bind=gres/nic:closest", "only gres/gpu:BINDING"),
+     ("--tres-bind=gres/gpu:none+gres/nic:none", "only gres/gpu:BINDING")],
 )  # fmt: skip
 def test_what_these_commands_cannot_send_is_refused(word, said):
     with pytest.raises(CommandError, match=said):

@@ -65,11 +65,11 @@ def test_each_command_finds_its_part_of_the_job(line, got, placed):
         ("--het-group=0 a", None, "within a heterogeneous job"),
         ("--het-group=0 a", PLAIN, "within a heterogeneous job"),
         ("--het-group=x a", OF_TWO, "Invalid --het-group"),
-        ("--het-group=0-999999999 a", OF_TWO, "no part 999999999"),
-        ("a : b", [OF_TWO[0], wire.Allocation(job_id=8)], "Part 1 of the job has ended"),
-        ("a : b : c", OF_TWO, "no part 2"),
-        ("--het-group=1 a : b", OF_TWO, "named twice"),
-        ("a : b", PLAIN, "6 nodes of their own, and the job has 3"),
+        ("--het-group=0-999999999 a", OF_TWO, "no component 999999999"),
+        ("a : b", [OF_TWO[0], wire.Allocation(job_id=8)], "Component 1 of the heterogeneous job has ended"),
+        ("a : b : c", OF_TWO, "no component 2"),
+        ("--het-group=1 a : b", OF_TWO, "specified twice"),
+        ("a : b", PLAIN, "6 separate nodes, but the job has 3"),
         ("--pty a : b", None, "--pty is not supported"),
         ("a : --multi-prog b", None, "--multi-prog is not supported"),
         ("--mpi=pmi2 a : --mpi=none b", None, "--mpi must be the same"),
@@ -253,7 +253,7 @@ def test_an_empty_job_id_is_not_that_of_the_first_job():
 
 
 def test_a_place_among_the_nodes_of_no_job_is_refused_before_one_is_made():
-    with pytest.raises(CommandError, match="--relative is for an srun within a job"):
+    with pytest.raises(CommandError, match="--relative can only be used within a job"):
         parts_of("--relative=1 -N2 a")
 
 
@@ -275,7 +275,7 @@ def test_the_cards_of_a_job_do_not_multiply_the_tasks_of_a_step(monkeypatch, car
 
 @pytest.mark.parametrize("got", [None, PLAIN])
 def test_cpus_are_typed_for_tasks_or_for_cards(got):
-    with pytest.raises(CommandError, match="exclude each other"):
+    with pytest.raises(CommandError, match="are mutually exclusive"):
         parts_of("-G1 -c2 --cpus-per-gpu=1 a", got)
 
 

@@ -26,7 +26,7 @@ def test_each_line_stands_behind_the_options(monkeypatch, text, commands):
     assert seen == [["-a", *each] for each in commands]
 
 
-@pytest.mark.parametrize(("line", "told"), [("nope", "invalid keyword"), ("u reason=it's", "a quote is not closed")])
+@pytest.mark.parametrize(("line", "told"), [("nope", "invalid keyword"), ("u reason=it's", "unterminated quote")])
 def test_a_line_that_fails_decides_the_status_and_holds_up_no_other(monkeypatch, capsys, line, told):
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{line}\nshow hostnames n[1-2]\n"))
     assert command.run([], lambda: None) == 1
@@ -80,7 +80,7 @@ def test_lines_behind_cluster_go_to_that_cluster_and_never_home(monkeypatch):
 @pytest.mark.parametrize("line", ["cluster", "cluster far near"])
 def test_nothing_is_done_behind_a_cluster_that_is_not_understood(monkeypatch, capsys, line):
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{line}\nshow hostnames n[1-2]\n"))
-    with pytest.raises(CommandError, match="`cluster` takes one value"):
+    with pytest.raises(CommandError, match="`cluster` requires exactly one value"):
         command.run([], lambda: None)
     assert "n1" not in capsys.readouterr().out
 

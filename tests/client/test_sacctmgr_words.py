@@ -41,7 +41,7 @@ def test_c_is_no_cluster_to_change(asked, verb):
     ],
 )
 def test_nothing_is_set_by_what_several_keys_begin_with(asked, kind, key):
-    with pytest.raises(ValueError, match="too short"):
+    with pytest.raises(ValueError, match="is ambiguous"):
         said(f"modify {kind} x set {key}=1", asked)
 
 
@@ -63,13 +63,13 @@ def test_short_keys_of_slurm_set_the_same(asked, kind, short, full):
 
 @pytest.mark.parametrize("key", ["c", "serv"])
 def test_a_shortened_filter_of_resources_sets_nothing(asked, key):
-    with pytest.raises(ValueError, match="goes before `set`"):
+    with pytest.raises(ValueError, match="must come before `set`"):
         resources.modify(["matlab", "set", f"{key}=1"], asked)
 
 
 @pytest.mark.parametrize("line", ["user alice rawusage=0", "user set rawusage=0 where alice RawUsage=0"])
 def test_usage_is_not_wiped_by_a_condition(asked, line):
-    with pytest.raises(ValueError, match="behind `set`"):
+    with pytest.raises(ValueError, match="after `set`"):
         usage.wipes(line.split(), asked)
 
 

@@ -128,7 +128,7 @@ def test_an_update_is_asked_for_as_the_user_of_uid():
 )
 def test_sacctmgr_reads_no_change_into_a_slip(line):
     verb, *words = line.split()
-    with pytest.raises(ValueError, match=r"names nothing|Invalid option|does not go"):
+    with pytest.raises(ValueError, match=r"requires a value|Invalid option|cannot be used"):
         Sentence(verb, words, None)
 
 
@@ -145,7 +145,7 @@ def test_an_empty_license_is_not_one_that_jobs_without_any_have():
 
 
 def test_the_account_root_is_not_emptied():
-    with pytest.raises(ValueError, match="only with its cluster"):
+    with pytest.raises(ValueError, match="by deleting its cluster"):
         change("delete", ["account", "root", "cluster=a"], None)
 
 

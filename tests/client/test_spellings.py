@@ -33,7 +33,7 @@ def read(name, *words):
     try:
         return inquiry(name, list(words)) or parse(name, options_of(name), words)
     except UsageError as error:
-        return LACKED if "FLURM's has not" in str(error) else str(error)
+        return LACKED if "not supported by FLURM's" in str(error) else str(error)
 
 
 def faults(name, table):

@@ -52,7 +52,7 @@ def test_clearing_by_id_names_no_user_and_may_be_quiet():
         ("--set -p /bin/sh", "specify a trigger"),
         ("--set -d -p sh", "must start with"),
         ("--set -f -p /bin/sh", "--jobid value"),
-        ("--set -d -a -p /bin/sh", "of their own"),
+        ("--set -d -a -p /bin/sh", "in one trigger"),
         ("--set -d -o 40000 -p /bin/sh", "between"),
         ("--clear", "--id, --jobid, or --user"),
         ("--clear --user=root -d", "not by --down"),

@@ -57,7 +57,7 @@ def test_srun_is_told_of_sockets_and_cores():
 def test_one_for_an_option_that_is_lacked_is_said_not_to_count(name, variable, value, no_cluster, monkeypatch, capfd):
     monkeypatch.setenv(variable, value)
     main.run(name, ["--wrap=true" if name == "sbatch" else "true"])
-    assert (f"{name}: Warning: {variable} does not count" in capfd.readouterr().err) == (value == "yes")
+    assert (f"{name}: Warning: {variable} is ignored" in capfd.readouterr().err) == (value == "yes")
 
 
 def test_sattach_fails_with_the_status_that_is_asked_for(monkeypatch):

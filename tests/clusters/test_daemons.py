@@ -50,7 +50,7 @@ def test_our_commands_reach_releases_that_do_not_reach_each_other():
         campus.until("scontrol show federation | grep -q 'beta.*INACTIVE'")
         campus.kill("beta")
         shown = campus.tries("sinfo --federation -h -o %N")
-        assert (shown.stdout, shown.exit) == ("alpha1\n", 0) and "cluster beta is left out" in shown.stderr
+        assert (shown.stdout, shown.exit) == ("alpha1\n", 0) and "omitting cluster beta" in shown.stderr
         campus.does("sacctmgr -i modify cluster beta set federation=; sacctmgr -i delete federation both")
         campus.until('[ -z "$(sacctmgr -n list federation; scontrol show federation)" ]')
 

@@ -59,8 +59,8 @@ def test_wrong_usage_is_told_with_what_was_meant(flurm, typed, said):
         ("scontrol shwo", "invalid keyword: shwo", "Did you mean 'show'?"),
         ("scontrol show ndoes", "invalid entity:ndoes", "Did you mean 'nodes'?"),
         ("sbatch --partiton=x", "unrecognized option '--partiton=x'", "Did you mean '--partition'?"),
-        ("squeue", "Unable to contact slurm controller", "`flurm start` starts one"),
-        ("sacct", ": Connection refused", "`flurm start` starts one"),
+        ("squeue", "Unable to contact slurm controller", "Start one with `flurm start`"),
+        ("sacct", ": Connection refused", "Start one with `flurm start`"),
     ],
 )
 def test_commands_with_slurms_names_add_hints_at_a_terminal_alone(flurm, monkeypatch, typed, slurms, hint):

@@ -79,5 +79,5 @@ def test_sattach_waits_for_an_end_that_the_controller_has_heard_of_first():
     attached._voice = SimpleNamespace(complain=str, failure=RuntimeError)
     assert attached.follow() == 3
     attached._running = {1}
-    with pytest.raises(RuntimeError, match="not all of its nodes"):
+    with pytest.raises(RuntimeError, match="some of its nodes did not report"):
         attached.follow()

@@ -269,9 +269,9 @@ def test_commands_print_what_rest_answers(served, job_id, command, words, path, 
 
 def test_sshare_prints_shares_and_a_version_that_there_is_not_is_told(served):
     assert json.loads(served.printed(sshare, "--json"))["shares"]["shares"][0]["name"] == "root"
-    with pytest.raises(CommandError, match=r"no version v9: there are v0\.0\.40"):
+    with pytest.raises(CommandError, match=r"version v9; valid versions are v0\.0\.40"):
         served.printed(sshare, "--json=v9")
-    with pytest.raises(CommandError, match="are for ping"):
+    with pytest.raises(CommandError, match="only for ping"):
         served.printed(scontrol, "--json show topology")
     with pytest.raises(CommandError, match=r"from v0\.0\.45 on"):
         served.printed(scontrol, "--json=v0.0.44 show config")

@@ -85,13 +85,13 @@ def test_a_users_own_cluster_goes_first_and_a_site_keeps_its_slurm_conf(machine)
 def test_who_has_no_credential_is_told_what_was_looked_for_and_where(machine):
     nothing = run(machine, "squeue")
     assert nothing.exit == 1
-    assert "there is no cluster here: none in /mnt/alice/.local/state/flurm or /var/lib/flurm" in nothing.stderr
+    assert "no cluster found: there is none in /mnt/alice/.local/state/flurm or /var/lib/flurm" in nothing.stderr
     machine.write(
         "/mnt/alice/slurm.conf", "ClusterName=far\nSlurmctldHost=ctl\nNodeName=n1\nPartitionName=p Nodes=n1\n"
     )
     keyless = run(machine, "squeue", SLURM_CONF="/mnt/alice/slurm.conf")
     assert keyless.exit == 1
-    assert "no credential for cluster far of /mnt/alice/slurm.conf" in keyless.stderr
+    assert "cannot create a credential for cluster far of /mnt/alice/slurm.conf" in keyless.stderr
     assert "/run/munge/munge.socket.2" in keyless.stderr
     assert "/etc/munge/munge.key cannot be read (No such file or directory)" in keyless.stderr
     missing = run(machine, "squeue", SLURM_CONF="/mnt/alice/none")
@@ -109,7 +109,7 @@ def test_a_refused_credential_is_told_with_the_key_that_made_it(machine):
     machine.write("/mnt/root/flurm.toml", '[flurm]\nslurm_conf = "slurm.conf"\nmunge_key = "wrong.key"\n')
     refused = run(machine, "squeue", "root", FLURM_CONF="/mnt/root/flurm.toml")
     assert refused.exit == 1
-    assert "takes no credential made with the key /mnt/root/wrong.key" in refused.stderr
+    assert "rejected the credential created with the key /mnt/root/wrong.key" in refused.stderr
 
 
 SYSTEM_FILE = "/etc/flurm/flurm.toml"

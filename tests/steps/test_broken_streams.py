@@ -11,7 +11,7 @@ RESETS = "table inet cut {{ chain c {{ type filter hook {} priority 0; {} reject
 AT_THE_NODE = RESETS.format("input", "ip saddr 10.78.0.1 tcp dport != 6817 tcp sport != 6818")
 AT_SRUN = RESETS.format("output", "ip daddr 10.78.0.1 tcp dport != 6818 tcp sport != 6817")
 WRITES = "sh -c 'touch up; until [ -e cut ]; do echo .; sleep 0.2; done; echo .; sleep 3; touch done'"
-BROKEN = "the connection to n1 has broken"
+BROKEN = "the connection to node n1 was lost"
 
 
 def with_resets(site, rules, command):

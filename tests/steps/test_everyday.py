@@ -33,7 +33,7 @@ def test_a_job_from_submit_to_cancel(site):
     job = site.does('flurm submit --cpus 2 --mem 4GB --hold "python train.py"').removeprefix("Submitted job ").strip()
     assert site.does("flurm queue -h -o '%i %j %C %m'") == f"{job} python 2 4G\n"
     assert "JobState=PENDING" in site.does(f"flurm show {job}")
-    assert site.tries(f"flurm logs {job}") == Outcome("", f"flurm: job {job} waits: JobHeldUser\n", 0)
+    assert site.tries(f"flurm logs {job}") == Outcome("", f"flurm: job {job} is pending: JobHeldUser\n", 0)
     assert site.tries(f"flurm cancel {job}; flurm wait {job}") == Outcome(f"{job} CANCELLED 1\n", "", 1)
 
 
@@ -90,7 +90,7 @@ def test_sbcast_reaches_all_parts_of_a_job_or_the_one_that_is_named(site, sbcast
 def test_a_list_of_tasks_that_squeue_has_cut_off_is_not_taken_for_all(site):
     job = batch(site, "-H -a 1,3,8,11,15,19,22,27,33,38,41,47,52 --wrap true")
     done = site.tries(f"timeout 5 flurm wait $(squeue -h -j {job} -o %i)")
-    assert done.exit == 1 and f"cut off; {job} names the whole array" in done.stderr
+    assert done.exit == 1 and f"truncated; use {job} for the whole array" in done.stderr
 
 
 @thorough_only
@@ -112,7 +112,7 @@ def test_output_is_its_owners_and_is_read_with_his_rights(site):
     job = batch(site, f"-o {LOCAL}/mine --wrap 'echo secret'")
     assert site.does(f"flurm logs -f {job}", "root") == "secret\n"
     done = site.tries(f"flurm logs {job}", "bob")
-    assert (done.stdout, done.exit) == ("", 1) and "the job is another user's" in done.stderr
+    assert (done.stdout, done.exit) == ("", 1) and "the job belongs to another user" in done.stderr
     done = site.tries(f"flurm run -o {LOCAL}/link ln -sf /mnt/cluster/munge.key {LOCAL}/link")
     assert (done.stdout, done.exit) == ("", 1) and "Permission denied" in done.stderr
 
@@ -131,7 +131,7 @@ def test_our_srun_makes_the_folder_of_its_output(site):
         ("run -a 1-2 true", 2, "flurm submit"),
         ("submit --mem lots true", 1, "Error: Invalid --mem specification"),
         ("submit -p nowhere true", 1, "invalid partition specified: nowhere"),
-        ("logs 99999", 1, "Invalid job id 99999: no such job"),
+        ("logs 99999", 1, "Invalid job id 99999: the job does not exist"),
         ("wait x", 1, "Invalid job id 'x': expected"),
         ("run 'scancel $SLURM_JOB_ID; sleep 60'", 143, "CANCELLED"),
         ("srun -n x true", 1, 'srun: error: Invalid numeric value "x" for --ntasks.'),
@@ -141,7 +141,7 @@ def test_our_srun_makes_the_folder_of_its_output(site):
         ("srun -o /dev/full seq 100000", 1, "No space left on device"),
         ("srun --multi-prog nothing", 1, "No such file"),
         ("srun -i no.%t true", 181, "task 0 launch failed"),
-        ("srun --pty true : true", 1, "several parts"),
+        ("srun --pty true : true", 1, "heterogeneous step"),
         ("salloc -Kodd true", 255, "Invalid --kill-command"),
         ("sattach 7", 1, "JOB.STEP"),
         ("sbcast a b", 1, "Need a job id"),

@@ -14,7 +14,7 @@ _UNITS = ("", "K", "M", "G", "T", "P")
 def unit_named(word: str | None, *, converts: bool) -> str:
     """What `amount` takes as `wanted`. Raises ValueError."""
     if word is not None and word[:1].upper() not in _UNITS[1:]:
-        raise ValueError(f"Invalid unit type '{word}'; there are {', '.join(_UNITS[1:])}")
+        raise ValueError(f"Invalid unit type '{word}'; valid units are {', '.join(_UNITS[1:])}")
     return AS_KEPT if not converts else word[0].upper() if word else FITTING
 
 

@@ -68,7 +68,7 @@ class Accounts:
         for number, known in getattr(self, kind).items():
             if lowered(name) in (lowered(known), str(number)):
                 return number
-        raise ValueError(f"there is no {kind.upper()} '{name}'")
+        raise ValueError(f"unknown {kind.upper()} '{name}'")
 
     def tres_text(self, written: str | None, of_mib: Callable[[int], str] = texts.memory) -> str:
         """`cpu=2,mem=1G`."""

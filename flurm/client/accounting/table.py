@@ -48,7 +48,7 @@ def named(word: str, known: Mapping[str, T], what: str) -> T:
             return plain[name]
     if word.lower() == "acct" and (account := next((name for name in ("account", "accounts") if name in plain), None)):
         return plain[account]
-    raise ValueError(f'Invalid {what}: "{word}"; there are {", ".join(plain)}')
+    raise ValueError(f'Invalid {what}: "{word}"; valid values are {", ".join(plain)}')
 
 
 def options_of(given: Given, *lists: str) -> dict[str, str | None]:

@@ -67,7 +67,7 @@ def put_gpus(job: JobDescription, options: Options) -> None:
     counts_tasks, is_step = job.num_tasks != NO_VAL, "jobid" in options
     per_task, in_all = gpus_in(options.get("gpus_per_task")), gpus_in(options.get("gpus"))
     if per_task and in_all and not is_step and in_all != per_task * job.num_tasks:
-        raise _wrong(f"{job.num_tasks} tasks with --gpus-per-task={per_task} do not come to --gpus={in_all}")
+        raise _wrong(f"{job.num_tasks} tasks with --gpus-per-task={per_task} do not add up to --gpus={in_all}")
     if per_task and not counts_tasks:
         without = "--gpus-per-task used without either --gpus or -n/--ntasks is not allowed."
         raise _wrong(f"Failed to validate job spec. {without}")

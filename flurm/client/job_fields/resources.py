@@ -39,7 +39,7 @@ def _changed_memory(given: str, now_s: float) -> str:
     """`gres/gpu:2G`. Who types `Mem=` comes here too."""
     items = [each.rpartition(":") for each in given.replace("=", ":").split(",") if each]
     if not all(name for name, _, _ in items):
-        expected = "expected gres/gpu:SIZE; other memory is MinMemoryNode or MinMemoryCPU"
+        expected = "expected gres/gpu:SIZE; use MinMemoryNode or MinMemoryCPU for memory per node or CPU"
         raise CommandError(f"scontrol: error: Invalid MemPerTres value: {given}; {expected}")
     return _changed(",".join(f"{name}:{mebibytes(size, now_s)}" for name, _, size in items), now_s)
 

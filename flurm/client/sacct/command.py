@@ -85,7 +85,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if options.keys() >= {"batch_script", "env_vars"}:
         raise CommandError("sacct: fatal: Options --batch-script and --env-vars are mutually exclusive")
     if options.keys() & {"batch_script", "env_vars"} and not options.get("jobs"):
-        raise CommandError("sacct: fatal: --batch-script and --env-vars are for the jobs that -j names")
+        raise CommandError("sacct: fatal: --batch-script and --env-vars require a job list (-j)")
     with accounts("sacct", controller()) as asked:
         formats = [options.get("format"), _BRIEF * ("brief" in options), LONG * ("long" in options)]
         wanted = ",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _USUAL)
@@ -218,7 +218,7 @@ def _scheduler(word: str) -> int:
 def _span(text: str | None) -> tuple[int, int]:
     """`2-8`; of `2` the upper end is 0, which means just so many."""
     if not (found := re.fullmatch(r"([0-9]{1,6}k|[0-9]{1,9})(?:-([0-9]{1,6}k|[0-9]{1,9}))?", (text or "0").lower())):
-        raise ValueError(f"'{text}' is no count, and no range such as 2-8")
+        raise ValueError(f"'{text}' is not a number or a range such as 2-8")
     least, most = (int(each.removesuffix("k")) << 10 * each.endswith("k") for each in found.groups("0"))
     return least, most
 
@@ -233,7 +233,7 @@ def _selected(text: str, asked: Accounts) -> wire.SelectedStep:
     if not re.fullmatch(SLUID, job):
         return selected(text)
     if asked.version < Version.V26_05:
-        raise ValueError(f"{job}: a slurmdbd before 26.05 knows jobs by their numbers alone")
+        raise ValueError(f"{job}: slurmdbd older than 26.05 accepts only numeric job ids")
     found = selected(f"1{dot}{step}")
     found.step_id.job_id, found.step_id.sluid = NO_VAL, sluid_number(job)
     return found

@@ -58,9 +58,9 @@ _OTHERS = {
 def show(options: Options, config: Config) -> None:
     """Print those that are meant, of all users unless some are named. Raises ValueError, OSError."""
     if odd := next((name for name in options if name not in _SAME and name not in _OTHERS), None):
-        raise ValueError(f"--{odd.replace('_', '-')} is for the history, not for a file of --completion")
+        raise ValueError(f"--{odd.replace('_', '-')} cannot be used with --completion")
     if not options.get("file") and not (config.job_comp_type or "").endswith("filetxt"):
-        raise ValueError("--completion reads the file of JobCompType=jobcomp/filetxt, or that of --file")
+        raise ValueError("--completion requires JobCompType=jobcomp/filetxt or --file")
     wanted = ",".join(filter(None, [options.get("format"), *(_FORMATS[each] for each in _FORMATS if each in options)]))
     known = (each._replace(value=_value(_KEYS[each.title])) for each in COLUMNS if each.title in _KEYS)
     columns, tests = table.chosen(wanted or _USUAL, known), [*_tests(options)]
@@ -85,7 +85,7 @@ def _jobs(lines: Iterator[str]) -> Iterator[Job]:
             sure = rest.partition(" WorkDir=")[0]  # a path may look like any of these keys
             yield dict(_PAIR.findall(rest) + _PAIR.findall(sure)) | found.groupdict()
         elif line.strip():
-            print(f"sacct: error: line {number} tells of no job", file=sys.stderr)
+            print(f"sacct: error: line {number} of the job completion file is not a job record", file=sys.stderr)
 
 
 def _tests(options: Options) -> Iterator[Callable[[Job], bool]]:

@@ -124,7 +124,7 @@ def state_named(word: str) -> int:
     if (state := states.job_state_named(word)) is None:
         raise ValueError(f"Unrecognized job state value: {word}")
     if state >= JOB_STATE_END and state not in _KEPT_FLAGS:
-        raise ValueError(f"the state {word} is not kept in the history: squeue shows the jobs that are in it")
+        raise ValueError(f"job state {word} is not recorded in accounting; use squeue to list jobs in this state")
     return int(state)
 
 

@@ -42,9 +42,9 @@ def change(verb: str, words: list[str], asked: Accounts) -> str:
         return _change_resources(verb, words[1:], asked)
     said = Sentence(verb, words, asked)
     if said.kind == "association" or not (said.thing.names in said.which or _are_users_of_accounts(said, verb)):
-        raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
+        raise ValueError(f"specify the accounts, users, QOS, clusters or federations to {verb}")
     if said.limits.comment is not None and asked.version < Version.V23_02:
-        raise ValueError("a comment needs a slurmdbd of 23.02 or newer")
+        raise ValueError("Comment requires slurmdbd 23.02 or newer")
     return {"add": _add, "modify": _modify, "delete": _delete}[verb](said)
 
 
@@ -72,7 +72,7 @@ def _add(said: Sentence) -> str:
             dict.fromkeys([*said.which.get("accounts", ()), lowered(said.record.default_acct)])
         )
     if said.kind in ("user", "coordinator") and "accounts" not in said.which:
-        raise ValueError("say to which account: account=NAME")
+        raise ValueError("specify an account with account=NAME")
     if said.kind in ("account", "user"):
         return _add_with_associations(said)
     if said.kind == "coordinator":
@@ -87,14 +87,16 @@ def _add_coordinators(said: Sentence) -> str:
         of_them = Sentence("list", [kind, f"names={','.join(names)}"], said.asked)
         there = {lowered(each.name) for each in said.asked.items(of_them.number("GET"), of_them.cond())}
         if lacking := {*names} - there:
-            raise ValueError(f"there is no {kind} '{min(lacking)}'")
+            raise ValueError(f"unknown {kind} '{min(lacking)}'")
     said.asked.ask(said.number("ADD"), said.cond())
     return _list("Adding Coordinator User(s)", users) + _list("To Account(s) and all sub-accounts", accounts)
 
 
 def _add_with_associations(said: Sentence) -> str:
     if said.asked.version < Version.V23_11:
-        raise ValueError(f"`add {said.kind}` needs a slurmdbd of 23.11 or newer: take the sacctmgr of its release")
+        raise ValueError(
+            f"`add {said.kind}` requires slurmdbd 23.11 or newer; use the sacctmgr that matches your slurmdbd"
+        )
     get = said.which.get
     where = wire.DbAddAssocCond(get("accounts"), said.limits, get("clusters"), get("partitions"), get("users"))
     if said.kind == "user":
@@ -152,11 +154,11 @@ def _modify(said: Sentence) -> str:
     done, number, ask = "", said.number("MODIFY"), said.asked.ask
     sets_its_own, sets_limits = said.record != said.thing.record(), said.limits != wire.DbAssocMembers()
     if not (sets_its_own or sets_limits):
-        raise ValueError("say what to change: set KEY=VALUE")
+        raise ValueError("specify what to change with `set KEY=VALUE`")
     if said.record.name and (sets_limits or said.record != wire.DbUser(name=said.record.name)):
-        raise ValueError("give NewName a command of its own")
+        raise ValueError("NewName cannot be combined with other changes; use a separate command")
     if "," in (said.record.name or ""):
-        raise ValueError("NewName is one name, without a comma")
+        raise ValueError("NewName must be one name, without a comma")
     if sets_its_own:
         request: Any = body_class(number)
         changed = _if_any(lambda: ask(number, request(said.cond(), said.record)))
@@ -176,16 +178,16 @@ def _check_defaults(users: list[Any], said: Sentence) -> None:
     if account and (
         lacking := {*users} - _users_in(wire.DbAssocCond([account], clusters, user_list=users), said.asked)
     ):
-        raise ValueError(f"{min(lacking)} is no user of the account '{account}'")
+        raise ValueError(f"user {min(lacking)} is not in account '{account}'")
     if key:
         keys = said.asked.items(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond(clusters, name_list=[key], user_list=users))
         if lacking := {*users} - {each.user for each in keys}:
-            raise ValueError(f"{min(lacking)} has no wckey '{key}'")
+            raise ValueError(f"user {min(lacking)} has no wckey '{key}'")
 
 
 def _delete(said: Sentence) -> str:
     if said.kind == "account" and ROOT in said.which["accounts"]:
-        raise ValueError("the account root goes only with its cluster")
+        raise ValueError("the root account can only be deleted by deleting its cluster")
     if said.kind in ("account", "user") and said.which.keys() - {said.thing.names}:
         return _delete_associations(said)
     gone = _if_any(lambda: said.asked.ask(said.number("REMOVE"), said.cond()))

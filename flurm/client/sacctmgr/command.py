@@ -56,7 +56,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if "readonly" in options and verb not in ("list", "ping", "dump"):
         raise CommandError("Can't run this command in readonly mode.")
     if options.keys() & {"json", "yaml"} and (verb != "list" or kind not in _IN_DOCUMENTS):
-        raise CommandError(f"sacctmgr: error: --json and --yaml are for list {', '.join(_IN_DOCUMENTS)}")
+        raise CommandError(f"sacctmgr: error: --json and --yaml are supported only for list {', '.join(_IN_DOCUMENTS)}")
     if kind == "configuration":
         configuration.show(controller())
         return 0
@@ -93,7 +93,7 @@ def _verb(word: str) -> str:
     """Nothing is deleted by a word so short that it may mean something else. Raises ValueError."""
     verb, meant = table.named(word, _VERBS, "command"), [each for each in _VERBS if each.startswith(word.lower())]
     if verb == "delete" and meant[1:]:
-        raise ValueError(f'"{word}" may be {" or ".join(meant)}')
+        raise ValueError(f'"{word}" is ambiguous: it may be {" or ".join(meant)}')
     return verb
 
 
@@ -142,7 +142,7 @@ def _show_statistics(words: list[str], options: Options, asked: Accounts, contro
 
 def _shut_down(words: list[str], asked: Accounts) -> None:
     if [word.lower() for word in words] != ["shutdown"]:
-        raise ValueError("`shutdown`, in full and alone, ends the accounting daemon")
+        raise ValueError("to stop the accounting daemon, type `shutdown` in full and without arguments")
     asked.ask(Dbd.DBD_SHUTDOWN, None)
 
 
@@ -165,7 +165,7 @@ def _roll_up(words: list[str], options: Options, asked: Accounts) -> None:
     """`rollup [START [END]]`: the sums that sreport reads are made anew of the jobs that the history still has."""
     start_s, end_s = (moment(each) for each in [*words, "", ""][:2])
     if words[2:] or not all(words) or 0 < end_s <= start_s:
-        raise ValueError("rollup takes a start, and perhaps a later end")
+        raise ValueError("rollup requires a start time, optionally followed by a later end time")
     if _is_confirmed(options):
         asked.ask(Dbd.DBD_ROLL_USAGE, wire.DbdRollUsage(start=start_s, end=end_s))
         _commit(asked)
@@ -175,7 +175,9 @@ def _load_archives(words: list[str], options: Options, asked: Accounts) -> None:
     """`archive load [file=]FILE...`; the keeper reads them, on his own host."""
     names = [unquoted(re.sub("(?i)^file=", "", word)) for word in words[1:]]
     if not (names and all(names) and words[0].lower() == "load"):
-        raise ValueError("there is `archive load FILE...`; accounting_purge in flurm.toml has archives written")
+        raise ValueError(
+            "only `archive load FILE...` is supported; to write archives, set accounting_purge in flurm.toml"
+        )
     for name in names if _is_confirmed(options) else ():
         asked.ask(Dbd.DBD_ARCHIVE_LOAD, wire.DbArchive(archive_file=str(Path(name).absolute())))
         _commit(asked)
@@ -194,5 +196,7 @@ def _is_confirmed(options: Options) -> bool:
         return True
     print(" Changes Discarded")
     if answer not in ("", "n", "no"):
-        raise ValueError(f"'{answer}' was read as the answer, and is neither y nor n; -i commits without asking")
+        raise ValueError(
+            f"expected y or n at the confirmation prompt, found '{answer}'; use -i to commit without confirmation"
+        )
     return False

@@ -22,8 +22,8 @@ from protocol import messages as wire
 __all__ = ["dump"]
 
 _HEAD = (
-    "# Accounts and users of one cluster, for `sacctmgr load FILE`. The QOS that are named here have to be there.",
-    "# A line is TITLE - NAME:Key=Value:Key=Value; `Parent` says below which account the lines after it lie.",
+    "# Accounts and users of one cluster, for `sacctmgr load FILE`. Every QOS used below must exist.",
+    "# Format: TITLE - NAME:Key=Value:Key=Value. A `Parent` line sets the parent account of the lines after it.",
 )
 
 
@@ -37,16 +37,18 @@ def dump(words: list[str], asked: Accounts, slurm_user: str) -> None:
             or not text
             or (key == "cluster" and "," in text)
         ):
-            raise ValueError(f"'{word}': expected one cluster, and perhaps file=PATH")
+            raise ValueError(f"'{word}': expected one cluster name and optionally file=PATH")
         given[key] = text
     if not (cluster := lowered(given.get("cluster", ""))):
-        raise ValueError("name the cluster to dump")
+        raise ValueError("specify the cluster to dump")
     kept, me = Kept(cluster, asked), texts.user_name(os.getuid())
     level = kept.users.get(lowered(me), wire.DbUser()).admin_level
     if me not in (ROOT, slurm_user) and level < AdminLevel.OPERATOR:
-        raise ValueError("a dump is for operators and administrators: others may not see all of a cluster")
+        raise ValueError(
+            "only operators and administrators can dump a cluster, because other users may not see all associations"
+        )
     if kept.cluster is None:
-        raise ValueError(f"there is no cluster '{cluster}'")
+        raise ValueError(f"unknown cluster '{cluster}'")
     path, text = given.get("file", f"./{cluster}.cfg"), "\n".join([*_HEAD, *_lines(cluster, kept, asked), ""])
     try:
         _write(Path(path), os.fsencode(text))

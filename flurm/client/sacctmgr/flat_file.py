@@ -127,7 +127,7 @@ def _line(number: int, text: str, parent: str) -> Line:
         raise ValueError(f"expected one of {', '.join(OWN)}, a dash and a name, found {text[:40]!r}")
     name, at = _value(text, head.end())
     if not name or not name.isprintable() or re.search("[=,]", name):
-        raise ValueError(f"expected one name, then colons before its keys, found {name[:40]!r}")
+        raise ValueError(f"expected one name followed by :Key=Value pairs, found {name[:40]!r}")
     pairs = []
     while at < len(text) and text[at] != "#":
         if not (key := _KEY.match(text, at)):
@@ -135,16 +135,16 @@ def _line(number: int, text: str, parent: str) -> Line:
         value, at = _value(text, key.end())
         pairs.append((key[1], key[2], value))
     if title in ("Account", "User") and not parent:
-        raise ValueError(f"expected a line such as \"Parent - '{ROOT}'\" before it")
+        raise ValueError(f"expected a line such as \"Parent - '{ROOT}'\" before this line")
     if title == "Parent" and pairs:
-        raise ValueError(f"{pairs[0][0]} belongs on the line of the account: that of a parent has its name alone")
+        raise ValueError(f"{pairs[0][0]} belongs on the Account line; a Parent line contains only the account name")
     return Line(number, title, lowered(name), parent, pairs)
 
 
 def _value(text: str, at: int) -> tuple[str, int]:
     """The one that begins there, and where the next thing does."""
     if not (found := _QUOTED.match(text, at) or _BARE.match(text, at)):
-        raise ValueError(f"expected quotes around all of a value, found {text[at : at + 40]!r}")
+        raise ValueError(f"quotes must enclose the whole value, found {text[at : at + 40]!r}")
     if re.search("[\u2018\u2019\u201c\u201d]", found["text"][:1]):
         raise ValueError(f"expected plain quotes, found {found['text'][:40]!r}")
     return found["text"].replace("\\#", "#").strip(), found.end()
@@ -167,7 +167,7 @@ def entry_of(line: Line, asked: Accounts) -> Entry:
         for key, sign, text in line.pairs:
             value = named(key, known, "key")
             if sign and value.kind is not v.SOME_QOS:
-                raise ValueError(f"{key}{sign}= is for an association's QOS")
+                raise ValueError(f"{key}{sign}= is not allowed: += and -= apply only to an association's QOS")
             if not text and value.kind not in (v.TEXT, v.SOME_QOS, v.PREEMPTED, _COORDINATED, _KEYS):
                 raise ValueError(f"{key}= has no value")
             if text or value.kind in (v.SOME_QOS, v.PREEMPTED):

@@ -37,9 +37,9 @@ def modify(words: list[str], asked: Accounts) -> wire.DbdLines:
         else:
             which[named(key, _FILTERS, "option")] += parts(text)
     if not which["jobs"]:
-        raise ValueError("name the jobs to modify: jobid=ID")
+        raise ValueError("specify the jobs to modify with jobid=ID")
     if notes.extra is not None and asked.version < Version.V23_02:
-        raise ValueError("a job's Extra needs a slurmdbd of 23.02 or newer")
+        raise ValueError("changing a job's Extra field requires slurmdbd 23.02 or newer")
     cond = wire.DbJobCond(
         cluster_list=[*(which["clusters"] or [asked.cluster])],
         step_list=[selected(each) for each in which["jobs"]],

@@ -72,7 +72,7 @@ _WITH_PLACES = {
 def show(said: Sentence, options: dict[str, str | None], *, with_wckey: bool = False) -> None:
     """Print what a sentence names, users `with_wckey` under TrackWCKey. Raises ValueError."""
     if said.kind == "coordinator":
-        raise ValueError("`list user withcoord` and `list account withcoord` show coordinators")
+        raise ValueError("to list coordinators, use `list user withcoord` or `list account withcoord`")
     things, has_places = found(said, options), _has_places(said, options)
     if said.kind == "federation":
         federations.show(said, things, options)
@@ -83,7 +83,7 @@ def show(said: Sentence, options: dict[str, str | None], *, with_wckey: bool = F
         field = "coord_accts" if said.kind == "user" else "coordinators"
         columns += [table.Column("Coord Accounts", 20, lambda r: ",".join(c.name for c in getattr(r[0], field) or ()))]
     if "tree" in said.wishes and said.kind == "account":
-        raise ValueError("`list assoc tree` shows the tree of accounts")
+        raise ValueError("to show the account hierarchy, use `list assoc tree`")
     if "tree" in said.wishes:
         columns = [_indented(things) if each.title == "Account" else each for each in columns]
     wanted = ",".join(said.which.get("format", ())) or _usual(said, has_places, with_wckey)

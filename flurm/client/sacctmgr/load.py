@@ -53,15 +53,18 @@ def _options(words: list[str]) -> dict[str, str]:
         key, sign, text = word.partition("=")
         if key.lower() == "clean":
             if sign:
-                raise ValueError("`clean` is for one cluster's associations: `delete` removes accounts, users and QOS")
+                raise ValueError(
+                    "`clean` takes no value and removes only the cluster's associations; use `delete` for "
+                    "accounts, users and QOS"
+                )
             key, text = "clean", "yes"
         else:
             key, text = (named(key, {"file": "file", "cluster": "cluster"}, "option"), text) if sign else ("file", key)
         if key in given or not text or (key == "cluster" and "," in text):
-            raise ValueError(f"'{word}': expected one file, and perhaps cluster=NAME and clean")
+            raise ValueError(f"'{word}': expected one file name, and optionally cluster=NAME and clean")
         given[key] = text
     if "file" not in given:
-        raise ValueError("name the file to load")
+        raise ValueError("specify the file to load")
     return given
 
 
@@ -70,7 +73,7 @@ def _cluster_of(lines: list[Line], given: dict[str, str]) -> str:
     if not tree or tree[0].title != "Cluster":
         raise ValueError(f"{f'line {tree[0].number}: ' if tree else ''}expected a line \"Cluster - 'NAME'\" first")
     if second := next((each for each in tree[1:] if each.title == "Cluster"), None):
-        raise ValueError(f"line {second.number}: a file is of one cluster")
+        raise ValueError(f"line {second.number}: a file can describe only one cluster")
     return lowered(given.get("cluster", tree[0].name))
 
 
@@ -116,7 +119,9 @@ class _Loader:
                 return
             if error.number == Errno.ESLURM_INVALID_QOS and self.new_qos and "default" not in str(error):
                 names = ",".join(self.new_qos)
-                raise ValueError(f"{error}; a slurmdbd needs `sacctmgr add qos {names}` before the load") from error
+                raise ValueError(
+                    f"{error}; with slurmdbd, run `sacctmgr add qos {names}` before loading the file"
+                ) from error
             raise
         if isinstance(answer, wire.DbdLines) and answer.return_code:
             raise ValueError("\n  ".join([errno_text(answer.return_code), *_texts(answer.items)]))
@@ -143,7 +148,7 @@ class _Loader:
     def _narrow(self, wanted: wire.DbAssocMembers, now: dict[Where, wire.DbAssocMembers]) -> None:
         there, qos = now.get(where(wanted)), wanted.qos_list
         if there is None:
-            raise ValueError(f"slurmdbd has left out {_told(wanted)} without a word: check its DefaultQOS")
+            raise ValueError(f"slurmdbd silently skipped {_told(wanted)}; check its DefaultQOS")
         has, ids = {*_texts(there.qos_list)}, {*_texts(qos)}
         is_signed, is_exact = all(each[0] in "+-" for each in ids), self.is_clean and where(wanted) != (ROOT, "", "")
         if ids == has or (qos is None and not is_exact) or (ids and is_signed and not is_exact and _holds(ids, has)):
@@ -210,7 +215,7 @@ class _Loader:
         for key in _keys_of(wanted):
             if key not in has or key == wanted.default_wckey != there.default_wckey:
                 record = wire.DbWckey(None, self.cluster, is_def=int(key == wanted.default_wckey), name=key, user=name)
-                told = "Making default the wckey" if key in has else "Adding wckey"
+                told = "Setting default wckey" if key in has else "Adding wckey"
                 self._ask(Dbd.DBD_ADD_WCKEYS, wire.DbdWckeys([record]), told, f"{key} of {name}")
 
     def _remove_all_but(self, wishes: Wishes) -> None:

@@ -73,11 +73,11 @@ def add(words: list[str], asked: Accounts) -> list[str]:
     server, *others = cond.server_list or ["slurmdb"]
     clusters = list(dict.fromkeys(filter(None, cond.cluster_list or ())))
     if others:
-        raise ValueError("name one server")
+        raise ValueError("specify only one server")
     if bool(clusters) != (wish.allocated != NO_VAL):
-        raise ValueError("cluster= and allowed= go together")
+        raise ValueError("cluster= and allowed= must be specified together")
     if lacking := {*clusters} - {each.name for each in asked.items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond())}:
-        raise ValueError(f"there is no cluster '{min(lacking)}'")
+        raise ValueError(f"unknown cluster '{min(lacking)}'")
     wishes = (replace(wish, name=name, server=server) for name in dict.fromkeys(cond.name_list or ()))
     return [line for each in wishes for line in _add_one(each, clusters, asked)]
 
@@ -86,9 +86,9 @@ def modify(words: list[str], asked: Accounts) -> Any:
     """The keeper's answer. Raises ValueError, TurnedDown."""
     cond, wish = _read("modify", words, asked)
     if wish == wire.DbRes():
-        raise ValueError("say what to change: set KEY=VALUE")
+        raise ValueError("specify what to change with `set KEY=VALUE`")
     if wish.allocated != NO_VAL and not cond.cluster_list:
-        raise ValueError("say whose share it is: where cluster=NAME")
+        raise ValueError("allowed= applies to a cluster; specify it with `where cluster=NAME`")
     cond.with_clusters, wish.percent_used = int(bool(cond.cluster_list)), min(wish.allocated, NO_VAL16)
     return asked.ask(Dbd.DBD_MODIFY_RES, wire.DbdModifyResources(cond, wish))
 
@@ -109,16 +109,18 @@ def _add_one(wish: wire.DbRes, clusters: list[str], asked: Accounts) -> list[str
         if not clusters:
             return []
         if wish.count not in (NO_VAL, record.count):
-            raise ValueError(f"there are {record.count} of '{wish.name}' already: `modify resource` changes that")
+            raise ValueError(
+                f"resource '{wish.name}' already exists with count {record.count}; use `modify resource` to change it"
+            )
     elif mark := re.search(r"[\s:=*|;]", name := f"{wish.name}@{wish.server}"):
-        raise ValueError(f"no job could ask for '{name}': a license has no '{mark[0]}' in its name")
+        raise ValueError(f"invalid license name '{name}': it must not contain '{mark[0]}'")
     elif wish.count == NO_VAL:
-        raise ValueError(f"say how many of '{wish.name}' there are: count=N")
+        raise ValueError(f"specify the total count of resource '{wish.name}' with count=N")
     else:
         record = replace(wish, description=wish.description or wish.name, type=ResourceType.LICENSE, allocated=0)
     is_absolute, given = record.flags & ResourceFlag.ABSOLUTE, record.percent_used or record.allocated % NO_VAL
     if given + len(clusters) * wish.allocated > (record.count if is_absolute else 100):
-        raise ValueError(f"the clusters would be allowed more of '{wish.name}' than there is")
+        raise ValueError(f"the amounts allowed to the clusters would exceed the total count of resource '{wish.name}'")
     record.clus_res_list = [wire.DbClusRes(name, min(wish.allocated, 100), wish.allocated) for name in clusters] or None
     asked.ask(Dbd.DBD_ADD_RES, wire.DbdResources([record]))
     share = f"{wish.allocated}{'' if is_absolute else '%'}"
@@ -134,10 +136,10 @@ def _read(verb: str, words: list[str], asked: Accounts) -> tuple[wire.DbResCond,
         text = lowered(unquoted(typed))
         if word.lower() in ("set", "where"):
             if word.lower() == "set" and verb in ("delete", "list"):
-                raise ValueError(f"`set` does not go with {verb}")
+                raise ValueError(f"`set` cannot be used with {verb}")
             known = _VALUES if (word.lower(), verb) == ("set", "modify") else before_set
         elif not parts(text) or (known is _VALUES and any(each.startswith(key.lower()) for each in _FILTERS)):
-            raise ValueError(f"{key}= goes before `set`" if parts(text) else f"{key}= names nothing")
+            raise ValueError(f"{key}= must come before `set`" if parts(text) else f"{key}= requires a value")
         elif known is _VALUES and key.lower() in _SIGNED_FLAGS:
             wish.flags = _value("flags", text, asked) | _SIGNED_FLAGS[key.lower()]
         elif (field := table.named(key, known, "option")).endswith("_list"):
@@ -145,15 +147,15 @@ def _read(verb: str, words: list[str], asked: Accounts) -> tuple[wire.DbResCond,
         else:
             setattr(wish, field, _value(field, text, asked))
     if verb != "list" and not cond.name_list:
-        raise ValueError(f"name the resources to {verb}")
+        raise ValueError(f"specify the resources to {verb}")
     if any("@" in (name or "") for name in cond.name_list or ()):
-        raise ValueError("name the server apart, as in name=matlab server=flex")
+        raise ValueError("specify the server separately, as in name=matlab server=flex")
     return cond, wish
 
 
 def _value(field: str, text: str, asked: Accounts) -> Any:
     if field in ("flags", "last_consumed") and asked.version < Version.V23_02:
-        raise ValueError("Flags and LastConsumed need a slurmdbd of 23.02 or newer")
+        raise ValueError("Flags and LastConsumed require slurmdbd 23.02 or newer")
     match field:
         case "description" | "manager":
             return text
@@ -162,7 +164,7 @@ def _value(field: str, text: str, asked: Accounts) -> Any:
         case "flags":
             return table.named(text, {"absolute": ResourceFlag.ABSOLUTE}, "flag")
     if (count := COUNT.read(text, asked)) == INFINITE:
-        raise ValueError(f"'{text}' is no count")
+        raise ValueError(f"'{text}' is not a valid count")
     return count
 
 

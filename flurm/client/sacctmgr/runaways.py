@@ -52,13 +52,16 @@ def show(words: list[str], asked: Accounts, home: Controller, options: Mapping[s
     columns = table.chosen(wanted or _UNENDED.usual, _COLUMNS, submit="TimeSubmit", start="TimeStart", end="TimeEnd")
     cluster, *others = cond.cluster_list
     if others:
-        raise ValueError("runaway jobs are looked for on one cluster at a time")
+        raise ValueError("runaway jobs can be listed for only one cluster at a time")
     jobs, known = asked.items(_UNENDED.request, cond), _known_on(cluster, asked, home)
     until_s = time.time() - _YOUNG_S  # an id may have been given again since: its older records are runaways too
     found = [each for each in jobs if each.submit < min(until_s, known.get(each.jobid, until_s))]
     found.sort(key=lambda each: each.submit)
     if found:
-        print("NOTE: the controller does not know these jobs. A commit ends each at its start, and it costs nothing.")
+        print(
+            "NOTE: the controller has no record of these jobs. Committing sets each job's end time to its "
+            "start time, so no usage is charged."
+        )
         table.show(columns, found, options)
     else:
         print(f"Runaway Jobs: No runaway jobs found on cluster {cluster}")
@@ -74,10 +77,10 @@ def _known_on(cluster: str, asked: Accounts, home: Controller) -> dict[int, int]
     """When its jobs were submitted, by id. Raises ValueError."""
     records = asked.items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(0, [cluster]))
     if not (there := [each for each in records if each.name == cluster and each.control_port]):
-        raise ValueError(f"no controller of the cluster '{cluster}' is known")
+        raise ValueError(f"cluster '{cluster}' has no registered controller")
     request = wire.JobInfoRequest(show_flags=int(ShowFlag.ALL | ShowFlag.LOCAL))
     try:
         listed = home.of_cluster(there[0]).fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request)
     except Refused as error:
-        raise ValueError(f"the controller of '{cluster}' does not say which jobs it has: {error}") from error
+        raise ValueError(f"cannot get the job list from the controller of cluster '{cluster}': {error}") from error
     return {each.job_id: each.submit_time for each in listed.jobs}

@@ -81,7 +81,7 @@ class Sentence:
     def __init__(self, verb: str, words: list[str], asked: Accounts) -> None:
         self.kind = named(entity := "".join(words[:1]), {name: name for name in THINGS}, "entity")
         if verb != "list" and entity.lower() == "c":
-            raise ValueError(f'"{entity}" may be cluster or coordinator')
+            raise ValueError(f'"{entity}" is ambiguous: it may be cluster or coordinator')
         self.asked, self.thing = asked, THINGS[self.kind]
         self.record, self.limits = self.thing.record(), wire.DbAssocMembers()
         self.which: dict[str, list[Any]] = {}
@@ -95,7 +95,7 @@ class Sentence:
         for word in words[1:]:
             if word.lower() in ("set", "where"):
                 if (sets := word.lower() == "set") and verb in ("delete", "list"):
-                    raise ValueError(f"`set` does not go with {verb}")
+                    raise ValueError(f"`set` cannot be used with {verb}")
             elif verb == "list" and (wish := self._wish(word)):
                 self.wishes.add(wish)
             else:
@@ -120,18 +120,18 @@ class Sentence:
             known[_NEW_NAME.word] = _NEW_NAME
         found = named(key.rstrip("+-"), known, "option")
         if isinstance(found, v.Value) and _is_vague(key.rstrip("+-"), found.word):
-            raise ValueError(f"{key}= is too short to tell what to set: write more, as in {found.word}=")
+            raise ValueError(f"the abbreviation {key}= is ambiguous; use a longer name such as {found.word}=")
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
-            raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
+            raise ValueError(f"{sign}= applies only to QOS, flags, features and a federation's clusters")
         if isinstance(found, v.Value) and not parts(text) and (sign or self._needs_text(found)):
-            raise ValueError(f"{key}= names nothing")
+            raise ValueError(f"{key}= requires a value")
         if isinstance(found, v.Value):
             whose = self.record if found in (*thing.own, _NEW_NAME) else self.limits
             found.put(whose, found.kind.read(sign + text, self.asked))
         elif not text and self._may_be_none(found, is_quoted=bool(typed)):
             self.which.setdefault(found, []).append("")
         elif not parts(text):
-            raise ValueError(f"{key}= names nothing")
+            raise ValueError(f"{key}= requires a value")
         else:
             self.which.setdefault(found, []).extend(parts(lowered(text)))
 
@@ -151,7 +151,9 @@ class Sentence:
     def number(self, verb: str) -> int:
         """Of the request."""
         if f"DBD_{verb}_{self.thing.message}" not in Dbd.__members__:
-            raise ValueError(f"a {self.kind} is added and deleted; `list user withcoord` shows them")
+            raise ValueError(
+                f"a {self.kind} can only be added or deleted; to list coordinators, use `list user withcoord`"
+            )
         return Dbd[f"DBD_{verb}_{self.thing.message}"]
 
     def places(self) -> wire.DbAssocCond:

@@ -37,7 +37,7 @@ class Wipe(NamedTuple):
         try:
             home.of_cluster(self.cluster).ask(MessageType.ACCOUNTING_UPDATE_MSG, told, version=version)
         except Refused as error:
-            raise ValueError(f"the usage on {self.cluster.name} is not reset: {error}") from error
+            raise ValueError(f"cannot reset the usage on cluster {self.cluster.name}: {error}") from error
 
 
 def is_meant(words: list[str]) -> bool:
@@ -51,7 +51,7 @@ def wipes(words: list[str], asked: Accounts) -> list[Wipe]:
     names = said.which.get("clusters") or [asked.cluster]
     clusters = [each for each in asked.items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(0, names)) if each.control_port]
     if lacking := {*names} - {each.name for each in clusters}:
-        raise ValueError(f"no controller of the cluster '{min(lacking)}' is known")
+        raise ValueError(f"cluster '{min(lacking)}' has no registered controller")
     found = [(_of_qos if said.kind == "qos" else _of_associations)(said, each) for each in clusters]
     if not any(each.names for each in found):
         raise InVain(" Nothing modified")
@@ -61,16 +61,16 @@ def wipes(words: list[str], asked: Accounts) -> list[Wipe]:
 def _read(words: list[str], asked: Accounts) -> Sentence:
     said = Sentence("modify", [word for word in words if not is_meant([word])], asked)
     if said.kind not in ("account", "user", "qos") or said.thing.names not in said.which:
-        raise ValueError("name the accounts, users or QOS whose usage is reset")
+        raise ValueError("specify the accounts, users or QOS whose usage to reset")
     part = "where"
     for word in map(lowered, words):
         part = word if word in ("set", "where") else part
         if is_meant([word]) and part != "set":
-            raise ValueError("RawUsage=0 goes behind `set`")
+            raise ValueError("RawUsage=0 must come after `set`")
     if any(unquoted(word[len(_KEY) :]) != "0" for word in words if is_meant([word])):
         raise ValueError("RawUsage can only be set to 0")
     if said.record != said.thing.record() or said.limits != wire.DbAssocMembers():
-        raise ValueError("give RawUsage a command of its own")
+        raise ValueError("RawUsage cannot be combined with other changes; use a separate command")
     return said
 
 

@@ -62,13 +62,13 @@ class Kind(NamedTuple):
 
 def _count(text: str, asked: Accounts) -> int:
     if not re.fullmatch("-1|[0-9]{1,10}", text) or int(text) >= NO_VAL:
-        raise ValueError(f"'{text}' is no count, and not -1 for none")
+        raise ValueError(f"'{text}' is not a valid count; use a whole number, or -1 to clear the value")
     return int(text) & INFINITE
 
 
 def _tres(text: str, asked: Accounts) -> str:
     if re.search("[+-]=", text):
-        raise ValueError(f"'{text}': name the new amount, as in cpu=8, not the difference")
+        raise ValueError(f"'{text}': relative TRES changes are not supported; specify the new amount, as in cpu=8")
     pairs = (each.partition("=") for each in parts(text))
     return ",".join(_amount(asked.id_of("tres", name), n, asked) for name, _, n in pairs)
 
@@ -80,7 +80,7 @@ def _amount(kind: int, text: str, asked: Accounts) -> str:
     if text == "-1" or asked.tres[kind] in IN_MIB:
         return f"{kind}={INFINITE64 if text == '-1' else memory_mib(text)}"
     if not (found := re.fullmatch("([0-9]{1,18})([kmgt]?)", text.lower())):
-        raise ValueError(f"{asked.tres[kind]}={text}: expected a count such as 500 or 2k, or -1 for none")
+        raise ValueError(f"{asked.tres[kind]}={text}: expected a count such as 500 or 2k, or -1 to clear the limit")
     return f"{kind}={int(found[1]) * 1024 ** ' kmgt'.index(found[2] or ' ')}"
 
 
@@ -102,7 +102,7 @@ def _signed(text: str, asked: Accounts) -> list[str]:
 def _qos(text: str, asked: Accounts) -> list[str]:
     """The sign of the first counts for all that have none."""
     if text == "-1":  # it would take away the QOS that has this number
-        raise ValueError("-1 does not clear a list of QOS: give no value, as in qos=")
+        raise ValueError("-1 does not clear a QOS list; use an empty value, as in qos=")
     sign = text[0] if text.startswith(("+", "-")) else ""
     signed = ((each[0], each[1:]) if sign and each[0] in "+-" else (sign, each) for each in parts(text[len(sign) :]))
     return [f"{its}{asked.id_of('qos', name)}" for its, name in signed] or [""]
@@ -138,13 +138,13 @@ def _factor(text: str, asked: Accounts) -> float:
     with suppress(ValueError):
         if text == "-1" or 0 <= float(text) < NO_VAL:
             return float(INFINITE if text == "-1" else text)
-    raise ValueError(f"'{text}' is no factor such as 0.5, and not -1 for none")
+    raise ValueError(f"'{text}' is not a valid factor; use a number such as 0.5, or -1 to clear the value")
 
 
 def _preempt_mode(text: str, asked: Accounts) -> int:
     modes = {named(each, _PREEMPT_MODES, "preempt mode") for each in parts(text)}
     if len(modes - {PreemptMode.GANG, PreemptMode.WITHIN}) > 1:
-        raise ValueError(f"'{text}': only gang and within go with another preempt mode")
+        raise ValueError(f"'{text}': only gang and within can be combined with another preempt mode")
     return sum(modes)
 
 
@@ -221,7 +221,7 @@ class Value(NamedTuple):
                 return before | more
         elif len({getattr(each, "name", each).startswith(("+", "-")) for each in (*before, *more)}) <= 1:
             return [*before, *more]
-        raise ValueError(f"{self.title or self.word} is set in two ways: give each a command of its own")
+        raise ValueError(f"{self.title or self.word} has conflicting assignments; use a separate command for each")
 
 
 _GROUP = (

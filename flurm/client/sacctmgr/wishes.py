@@ -30,7 +30,7 @@ class Wishes:
         known = {ROOT} | {account for account, _, _ in kept.places if not is_clean}
         for line in lines:
             if line.title == "Parent" and line.name not in known:
-                raise ValueError(f"line {line.number}: no line before it adds the account '{line.name}'")
+                raise ValueError(f"line {line.number}: account '{line.name}' is not defined by an earlier line")
             if line.title not in ("Parent", "QOS"):
                 self._take(entry_of(line, asked))
                 known |= {line.name} if line.title == "Account" else set()
@@ -38,9 +38,9 @@ class Wishes:
         for name, (line, user, first) in self.users.items():
             with told_at(line.number):
                 if user.default_acct and (user.default_acct, name) not in theirs:
-                    raise ValueError(f"{name} is no user of his default account '{user.default_acct}'")
+                    raise ValueError(f"user {name} has no association with default account '{user.default_acct}'")
                 if lacking := {each.name for each in user.coord_accts or ()} - known - kept.accounts.keys():
-                    raise ValueError(f"there is no account '{min(lacking)}' for {name} to coordinate")
+                    raise ValueError(f"cannot make {name} a coordinator of unknown account '{min(lacking)}'")
             now = kept.users[name].default_acct if name in kept.users else None
             user.default_acct = user.default_acct or (now if (now, name) in theirs else first.acct)
 
@@ -51,7 +51,9 @@ class Wishes:
             _add_to_cluster(before.place, entry)
             return
         if before.place != place or (line.title == "Account" and before.record != record):
-            raise ValueError(f"line {line.number}: line {before.line.number} says something else of {line.name}")
+            raise ValueError(
+                f"line {line.number}: the definition of {line.name} conflicts with line {before.line.number}"
+            )
         if line.title == "User":
             user = self.users.setdefault(line.name, entry._replace(record=copy(record))).record
             for field in (each.field for each in OWN["User"]):
@@ -63,7 +65,7 @@ class Wishes:
 def _add_to_cluster(root: DbAssocMembers, entry: Entry) -> None:
     """Some programs give the account root a line beside the cluster's, which is of the same association."""
     if entry.record.description or entry.record.organization:
-        raise ValueError(f"line {entry.line.number}: the account {ROOT} takes limits alone")
+        raise ValueError(f"line {entry.line.number}: only limits can be set on account {ROOT}")
     for value in LIMITS:
         if (told := getattr(entry.place, value.field)) != getattr(DbAssocMembers(), value.field):
             if value.kind is v.SOME_QOS:

@@ -66,7 +66,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             print(f"\tNode {place} ({name}), {len(tasks)} task(s): {''.join(f'{task} ' for task in tasks)}")
         return 0
     if sum(0 in tasks for tasks in layout.tids) > 1:
-        raise voice.failure(f"this step has several parts: name one, as {operands[0]}+0")
+        raise voice.failure(f"this step is heterogeneous: specify one component, such as {operands[0]}+0")
     with terminal.raw("pty" in options):
         return _Attached(step, layout, options, there, voice).follow()
 
@@ -77,7 +77,7 @@ def _named(operands: list[str], voice: Voice) -> wire.SelectedStep:
         (named,) = map(selected, operands)
         if named.step_id.step_id != NO_VAL:
             return named
-    raise voice.failure("expected one step, as JOB.STEP")
+    raise voice.failure("expected one step id in the form JOB.STEP")
 
 
 class _Attached:
@@ -127,9 +127,9 @@ class _Attached:
                 case signal.SIGPIPE:
                     raise BrokenPipeError
                 case Unwritable(reason):
-                    raise self._voice.failure(f"output cannot be written: {reason}")
+                    raise self._voice.failure(f"cannot write task output: {reason}")
                 case None if self._running and was_gone:
-                    raise self._voice.failure("the step is over, and not all of its nodes have told how")
+                    raise self._voice.failure("the step has ended, but some of its nodes did not report an exit status")
                 case None if self._running:  # what nodes tell may come later here than at the controller
                     was_gone = self._is_gone()
         return ends.exit_status(ends.worst(statuses))

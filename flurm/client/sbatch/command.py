@@ -184,7 +184,7 @@ def _checked(raw: bytes) -> str:
             "sbatch: error: instead of expected UNIX line breaks (\\n)."
         )
     if "\r" in text.strip().partition("\n")[0]:
-        raise CommandError("sbatch: error: Batch script has \\r for line breaks instead of \\n: it would be one line.")
+        raise CommandError("sbatch: error: Batch script uses \\r for line breaks; convert them to \\n.")
     return text
 
 
@@ -281,7 +281,10 @@ def _wait(job_id: int, controller: Controller) -> int:
             found = federation.job(job_id, controller, ShowFlag.ALL | ShowFlag.STRUCK_OUT)
         except Refused as error:
             if error.number == Errno.ESLURM_INVALID_JOB_ID:
-                Voice("sbatch").complain(f"job {job_id} is no longer known; `sacct -j {job_id}` tells how it ended")
+                Voice("sbatch").complain(
+                    f"the controller no longer has a record of job {job_id}; run `sacct -j "
+                    f"{job_id}` to see how it ended"
+                )
                 break
             continue
         statuses |= {job.job_id: _status(job) if is_over(job) else 0 for job in found}

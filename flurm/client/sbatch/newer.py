@@ -44,7 +44,7 @@ def _each_task(given: str, program: str) -> Given:
     for item in given.split(","):
         name, _, count = item.replace("=", ":").partition(":")
         if name.lower() not in _OF_A_TASK or not count:
-            taken = "this command takes cpu=N and gres/gpu=N"
+            taken = "only cpu=N and gres/gpu=N are supported"
             raise CommandError(f"{program}: error: Invalid --tres-per-task specification: {taken}", 255)
         found.append((_OF_A_TASK[name.lower()], count))
     return found
@@ -53,7 +53,7 @@ def _each_task(given: str, program: str) -> Given:
 def _binding(given: str, program: str) -> str:
     """`closest` of `gres/gpu:closest`."""
     if not (found := re.fullmatch(r"gres/gpu:([^+]+)", given)):
-        raise CommandError(f"{program}: error: --tres-bind={given}: this command binds gres/gpu:HOW alone", 255)
+        raise CommandError(f"{program}: error: --tres-bind={given}: only gres/gpu:BINDING is supported", 255)
     return re.sub(r"\b(map|mask):", r"\1_gpu:", found[1])
 
 

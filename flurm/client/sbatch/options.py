@@ -123,7 +123,7 @@ def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | 
     asked = [f"--{name.replace('_', '-')}" for name in _OF_MEMORY if name in weaker]
     if len(asked) < 2 or typed.keys() & {*_OF_MEMORY}:
         return None
-    return f"Warning: {' and '.join(asked)} exclude each other: only {asked[0]} counts"
+    return f"Warning: {' and '.join(asked)} are mutually exclusive; using only {asked[0]}"
 
 
 def _without(options: Mapping[str, str | None], names: Container[str]) -> dict[str, str | None]:

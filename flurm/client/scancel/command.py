@@ -161,9 +161,9 @@ def understand(argv: list[str]) -> Request:
     if "/" in (path := options.get("nodelist") or ""):
         options["nodelist"] = names_in(path, "scancel", "--nodelist")
     if "nodelist" in options and not expand(options["nodelist"]):
-        raise CommandError("scancel: error: --nodelist names no node")
+        raise CommandError("scancel: error: --nodelist requires at least one node name")
     if options.get("sibling") == "":
-        raise CommandError("scancel: error: --sibling names no cluster")
+        raise CommandError("scancel: error: --sibling requires a cluster name")
     return Request(options, targets, _signal(options.get("signal")), int(flags))
 
 

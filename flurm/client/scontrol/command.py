@@ -162,13 +162,15 @@ def _token(words: list[str], controller: Callable[[], Controller]) -> int:
         elif key.lower() == "username" and value:
             request.username = value
         else:
-            raise CommandError(f"scontrol: error: Invalid option: {word}; known are lifespan=SECONDS, username=NAME")
+            raise CommandError(
+                f"scontrol: error: Invalid option: {word}; valid options are lifespan=SECONDS, username=NAME"
+            )
     try:
         token = controller().fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request).token
     except Refused as error:
-        raise CommandError(f"scontrol: error: no token: {error}") from error
+        raise CommandError(f"scontrol: error: cannot create a token: {error}") from error
     if not token:
-        raise CommandError(f"scontrol: error: no token: {NEEDED}")
+        raise CommandError(f"scontrol: error: cannot create a token: {NEEDED}")
     wanted_s = request.lifespan or min(DEFAULT_LIFESPAN_S, lifespan_s(controller().config))
     if os.environ.get("SLURM_JWT") and granted_lifespan_s(token) < wanted_s:
         print(f"scontrol: warning: {SHORTENED}", file=sys.stderr)
@@ -223,4 +225,4 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "u[pdate]": entities.update,
 }
 KEYWORDS = in_full(_SHOW, JOB_COMMANDS, _COMMANDS)
-VOCABULARY = {"Commands": sorted(KEYWORDS), "To show": sorted(ENTITIES)}
+VOCABULARY = {"Commands": sorted(KEYWORDS), "Entities for show": sorted(ENTITIES)}

@@ -50,6 +50,6 @@ def print_document(words: list[str], options: Mapping[str, str | None], controll
         if path := of_one if name else of_all:
             return printer.answer(path, query, name)
     raise CommandError(
-        "scontrol: error: --json and --yaml are for ping, listpids, listjobs, liststeps, "
-        "and for show config, licenses, job, node, partition or reservation"
+        "scontrol: error: --json and --yaml are supported only for ping, listpids, listjobs, liststeps, and "
+        "show config, licenses, job, node, partition or reservation"
     )

@@ -68,7 +68,7 @@ def change_jobs(change: Change, controller: Controller, as_uid: int | None = Non
     assert isinstance(record, JobDescription)
     if change.by_name:
         if record.name is not None:
-            raise CommandError("scontrol: error: a job that is to get another name is named by JobId=")
+            raise CommandError("scontrol: error: to rename a job, select it with JobId=")
         record.name = record.job_id_str
         jobs = _named(record.name or "", controller, None if record.user_id == _ANYBODY else record.user_id)
     else:
@@ -102,12 +102,19 @@ def _shifted(job: str, shift_min: int, controller: Controller) -> int:
     meant = [each for each in found if _is_named(each, job)] or found[:1]
     limits = {each.time_limit for each in [each for each in meant if not is_over(each)] or meant}
     if len(limits) > 1:
-        raise CommandError(f"scontrol: error: job {job} has several time limits: name one task or part, or a new limit")
+        raise CommandError(
+            f"scontrol: error: job {job} has several time limits; specify one array task or "
+            "component, or an absolute limit"
+        )
     (limit_min,) = limits
     if limit_min in (NO_VAL, INFINITE):
-        raise CommandError(f"scontrol: error: job {job} has no time limit to add to or take from: name a new one")
+        raise CommandError(
+            f"scontrol: error: job {job} has no time limit to increase or decrease; specify an absolute limit"
+        )
     if limit_min + shift_min < 1:
-        raise CommandError(f"scontrol: error: cannot take {-shift_min} of the {limit_min} minutes that job {job} has")
+        raise CommandError(
+            f"scontrol: error: cannot subtract {-shift_min} minutes from the {limit_min}-minute time limit of job {job}"
+        )
     return limit_min + shift_min
 
 
@@ -308,7 +315,7 @@ def _wait_job(words: list[str], controller: Controller) -> int:
 
 def _write(words: list[str], controller: Controller) -> int:
     if words[0].lower() == "config":
-        raise CommandError("FLURM writes no slurm.conf: see `scontrol show config` and `flurm client-config`")
+        raise CommandError("FLURM does not support `write config`; use `scontrol show config` or `flurm client-config`")
     if words[0].lower() not in ("batch_script", "batch"):
         raise CommandError(f"invalid write keyword: {words[0]}")
     if len(words) < 2:

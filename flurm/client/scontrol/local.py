@@ -131,7 +131,7 @@ def slurmd(controller: Controller) -> int:
     except Refused:
         status = None
     if not isinstance(status, SlurmdStatus):
-        raise CommandError(f"scontrol: error: no node daemon tells its status at {host}:{port}")
+        raise CommandError(f"scontrol: error: cannot get the status of the node daemon at {host}:{port}")
     lines = {
         "Active Steps": or_null(status.step_list),
         "Actual CPUs": status.actual_cpus,

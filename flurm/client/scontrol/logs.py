@@ -67,7 +67,7 @@ def _without_nodes(words: list[str], keyword: str) -> tuple[list[str], list[str]
     except HostlistError as error:
         raise CommandError(f"Invalid hostlist: {text}: {error}") from error
     if not nodes:  # an unset variable does not mean the controller
-        raise CommandError("scontrol: error: nodes= names no node")
+        raise CommandError("scontrol: error: nodes= requires at least one node name")
     return words[:-1], nodes
 
 

@@ -51,7 +51,7 @@ def change(pairs: Sequence[Pair]) -> ReservationUpdate:
         except ValueError:
             raise CommandError(f"scontrol: error: Invalid {found[0]} value: {pair.value}") from None
     if said >= {"StartTime", "EndTime", "Duration"} and record.start_time + 60 * record.duration != record.end_time:
-        raise CommandError("scontrol: error: Duration is not the time from StartTime to EndTime: name two of them")
+        raise CommandError("scontrol: error: Duration does not match StartTime and EndTime; specify only two of them")
     record.flags = record.flags or NO_VAL64
     return record
 

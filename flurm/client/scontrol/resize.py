@@ -45,7 +45,9 @@ def write_scripts(change: JobDescription, controller: Controller) -> int:
     for ending, (sets, drops) in _SHELLS.items():
         lines = [*(sets.format(*each) for each in variables.items()), *map(drops.format, _STALE)]
         _write(Path(f"slurm_job_{job}_resize.{ending}"), "".join(lines))
-    print(f"The job's variables are set right by `. ./slurm_job_{job}_resize.sh`; csh has a file of its own beside it")
+    print(
+        f"To update the job's environment variables, run `. ./slurm_job_{job}_resize.sh` (in csh, source the .csh file)"
+    )
     return 0
 
 
@@ -56,5 +58,5 @@ def _write(path: Path, text: str) -> None:
             file.write(text)
     except OSError as error:
         raise CommandError(
-            f"scontrol: error: the job is changed, but {path} is not written: {error.strerror}"
+            f"scontrol: error: the job was resized, but {path} could not be written: {error.strerror}"
         ) from error

@@ -265,7 +265,7 @@ def addresses(words: list[str], controller: Ask) -> int:
         try:
             host, port = address_of(controller(), name)
         except Refused as error:
-            print(f"scontrol: error: no address of {name}: {error}", file=sys.stderr)
+            print(f"scontrol: error: cannot resolve the address of {name}: {error}", file=sys.stderr)
             status = 1
         else:
             print(f"{name}: {host}:{port}")

@@ -83,5 +83,5 @@ def node_change(named: Pair, pairs: Sequence[Pair]) -> NodeUpdate:
     if record.node_state in _NEED_REASON and not record.reason:
         raise CommandError("You must specify a reason when DOWNING or DRAINING a node. Request denied")
     if record.resume_after != NO_VAL and record.node_state not in (NodeState.DOWN, NodeStateFlag.DRAIN):
-        raise CommandError("ResumeAfter goes with State=DOWN or State=DRAIN. Request denied")
+        raise CommandError("ResumeAfter requires State=DOWN or State=DRAIN. Request denied")
     return record

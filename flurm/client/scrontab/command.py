@@ -22,7 +22,10 @@ from protocol.errno import Errno, errno_text
 __all__ = ["OPTIONS", "run"]
 
 OPTIONS = (flag("edit", "e"), flag("list", "l"), flag("remove", "r"), takes("user", "u"), flag("verbose", "v"))
-_EXAMPLE = "# Options of sbatch, then minute, hour, day, month, weekday, command:\n##SCRON -t 10\n#0 3 * * * date\n"
+_EXAMPLE = (
+    "# Put sbatch options on #SCRON lines, followed by: minute hour day month weekday command\n##SCRON "
+    "-t 10\n#0 3 * * * date\n"
+)
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
@@ -30,7 +33,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     given, files = parse("scrontab", OPTIONS, argv)
     options = dict(given)
     if len(files) + len(options.keys() - {"user"}) > 1:
-        raise UsageError("scrontab: error: expected one of -e, -l, -r and a file; a user follows -u")
+        raise UsageError("scrontab: error: expected only one of -e, -l, -r or a file name; use -u to specify a user")
     try:
         user = pwd.getpwuid(os.getuid()) if (name := options.get("user")) is None else pwd.getpwnam(name)
     except KeyError:
@@ -52,9 +55,9 @@ def _text(data: bytes) -> str:
     try:
         text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
     except UnicodeError as error:
-        raise CommandError(f"scrontab: error: expected text in UTF-8: {error}") from error
+        raise CommandError(f"scrontab: error: the crontab is not valid UTF-8: {error}") from error
     if "\0" in text:
-        raise CommandError("scrontab: error: expected text, found a zero byte")
+        raise CommandError("scrontab: error: the crontab contains a NUL byte")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
@@ -100,9 +103,11 @@ def _edit(user: pwd.struct_passwd, controller: Controller) -> None:
     path, editor = Path(file.name), os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi"
     try:
         if subprocess.run(["/bin/sh", "-c", f'{editor} "$0"', path], check=False).returncode:
-            raise CommandError(f"scrontab: error: {editor} has failed")
+            raise CommandError(f"scrontab: error: the editor {editor} failed")
         if (text := _text(path.read_bytes())) != before:
             _write(text, user, controller)
     except CommandError as error:
-        raise CommandError(f"{error}\nscrontab: nothing has changed; your text is in {path}".lstrip()) from error
+        raise CommandError(
+            f"{error}\nscrontab: the crontab was not changed; your edits are saved in {path}".lstrip()
+        ) from error
     path.unlink()

@@ -44,7 +44,7 @@ def jobs_of(text: str, home: str) -> Iterator[JobDescription]:
                 known = Template(line.removeprefix("#SCRON")).safe_substitute(variables)
                 given, strays = parse("scrontab", OPTIONS, shlex.split(known, comments=True))
                 if strays:
-                    raise ValueError(f"{strays[0]} is no option")
+                    raise ValueError(f"{strays[0]} is not an sbatch option")
                 options, first = gathered([*options.items(), *given]), first or number
             elif variable := _VARIABLE.fullmatch(line):
                 variables[variable[1]] = variable[3]

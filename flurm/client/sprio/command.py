@@ -63,7 +63,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     named = [("jobs", operands.pop(0)) for each in given if each == ("jobs", None) and operands]
     given = [each for each in given if each != ("jobs", None)] + named
     if operands:
-        raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; -j names jobs")
+        raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; use -j to select jobs")
     options = table.options_of(given, "jobs", "partition", "user")
     if odd := next((each for each in parts(options.get("user")) if users.uid_of(each) is None), None):
         raise CommandError(f"sprio: error: Invalid user: {odd}")

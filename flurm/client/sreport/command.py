@@ -114,7 +114,7 @@ REPORTS = {
             Usage.top, _BY_USER, "used,energy")),
     },
 }  # fmt: skip
-VOCABULARY = {f"Reports of {area}": its for area, its in REPORTS.items()}
+VOCABULARY = {f"Reports for {area}": its for area, its in REPORTS.items()}
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:

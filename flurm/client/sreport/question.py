@@ -80,7 +80,7 @@ def _kinds(names: list[str], asked: Accounts) -> list[int]:
         except ValueError as error:
             unknown.append(str(error))
     if not found:
-        raise ValueError(unknown[0] if unknown else "name a TRES, as in --tres=cpu")
+        raise ValueError(unknown[0] if unknown else "specify a TRES, as in --tres=cpu")
     for each in unknown:
         print(f"sreport: warning: {each}", file=sys.stderr)
     return found

@@ -30,7 +30,7 @@ class Sizes:
 
     def __init__(self, question: Question, *, by_account: bool, by_wckey: bool) -> None:
         if len(question.kinds) > 1:
-            raise ValueError("a report of jobs is for one TRES")
+            raise ValueError("job reports support only one TRES at a time")
         self._question, self._counts_jobs = question, "printjobcount" in question.said
         self._is_flat = "flatview" in question.said or not by_account
         jobs = [job for job in self._jobs() if job.elapsed]
@@ -88,7 +88,7 @@ class Sizes:
         if [each.lower() for each in given] == ["individual"]:
             return sorted(sizes), [f"{each} {what}" for each in sorted(sizes)]
         if not all(each.isdecimal() for each in given):
-            raise ValueError(f"grouping={','.join(given)}: expected counts of CPUs, or individual")
+            raise ValueError(f"grouping={','.join(given)}: expected a list of CPU counts, or 'individual'")
         least = sorted({0, *map(int, given)})
         return least, [*(f"{low}-{high - 1} {what}" for low, high in pairwise(least)), f">= {least[-1]} {what}"]
 

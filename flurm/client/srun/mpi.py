@@ -34,7 +34,10 @@ def plugin_id(kind: str, version: int) -> int:
 def check(kind: str, layout: wire.StepLayout, voice: Voice) -> None:
     """A node knows one server for each step. Raises CommandError."""
     if kind != "none" and len(set(expand(layout.node_list))) < layout.node_cnt:
-        raise voice.failure(f"--mpi={kind} needs the parts of a step on different nodes: use --mpi=none, or --nodelist")
+        raise voice.failure(
+            f"--mpi={kind} requires the components of a heterogeneous step to run on different nodes; use "
+            "--mpi=none or --nodelist"
+        )
 
 
 def prepare(kind: str, step: wire.StepId, layout: wire.StepLayout, nodes: Nodes, config: Config) -> dict[str, str]:

@@ -83,9 +83,9 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
     """What was typed, what variables say of the rest, and what is left of that which was typed for the parts `before`.
     Raises CommandError."""
     if (dict(given).get("overlap") or "force").lower() != "force":
-        raise CommandError("srun: error: --overlap takes no value but force, which means the same", 255)
+        raise CommandError("srun: error: the only value that --overlap accepts is 'force'", 255)
     if dict(given).get("cpus_per_task") and dict(given).get("cpus_per_gpu"):
-        raise CommandError("srun: fatal: --cpus-per-task and --cpus-per-gpu exclude each other")
+        raise CommandError("srun: fatal: --cpus-per-task and --cpus-per-gpu are mutually exclusive")
     given = _meant(given)
     told = _told_by_newer(variables) | dict(_meant(from_environment(variables, OPTIONS)))
     if told.get("distribution") == "plane":

@@ -66,9 +66,9 @@ def read(argv: list[str]) -> list[Written]:
 def alone(written: list[Written], voice: Voice) -> list[Part]:
     """The parts of a step for which a job is made. Raises CommandError."""
     if any("het_group" in dict(each.given) for each in written):
-        raise voice.failure("--het-group is for an srun within a heterogeneous job")
+        raise voice.failure("--het-group can only be used within a heterogeneous job")
     if any("relative" in dict(each.given) for each in written):
-        raise voice.failure("--relative is for an srun within a job")
+        raise voice.failure("--relative can only be used within a job allocation")
     parts = [
         Part(in_force(each.given, before=[one.given for one in written[:place]]), each.command, os.environ, place)
         for place, each in enumerate(written)
@@ -83,7 +83,7 @@ def within(written: list[Written], got: list[wire.Allocation], job_id: int, voic
         usual = place if written[1:] and got[1:] else named
         for group in _groups(dict(given), usual, len(got), voice):
             if got[1:] and not got[group].node_cnt:
-                raise voice.failure(f"Part {group} of the job has ended")
+                raise voice.failure(f"Component {group} of the heterogeneous job has ended")
             variables = groups.seen_by(group, os.environ) if got[1:] else os.environ
             options = {**in_force(given, variables, [one.given for one in written[:place]]), "jobid": str(job_id)}
             options = with_the_jobs_cpus(options, variables)
@@ -92,9 +92,13 @@ def within(written: list[Written], got: list[wire.Allocation], job_id: int, voic
             )
             parts.append(Part(own, command, variables, group))
     if got[1:] and len({each.group for each in parts}) < len(parts):
-        raise voice.failure("A part of the job is named twice: one srun runs one command in each")
+        raise voice.failure(
+            "A heterogeneous job component is specified twice; srun runs only one command per component"
+        )
     if parts[1:] and not got[1:] and (needed := sum(map(_least_nodes, parts))) > got[0].node_cnt:
-        raise voice.failure(f"The parts ask for {needed} nodes of their own, and the job has {got[0].node_cnt}: see -N")
+        raise voice.failure(
+            f"The step components need {needed} separate nodes, but the job has {got[0].node_cnt}; check -N"
+        )
     return _completed(sorted(parts, key=lambda each: each.group), voice)
 
 
@@ -103,7 +107,9 @@ def agreed(written: list[Written], voice: Voice) -> list[Written]:
     common: dict[str, str | None] = {}
     for name, value in (pair for each in written for pair in dict(each.given).items() if pair[0] in OF_ALL_PARTS):
         if common.setdefault(name, value) != value:
-            raise voice.failure(f"--{name.replace('_', '-')} must be the same for all parts")
+            raise voice.failure(
+                f"--{name.replace('_', '-')} must be the same for all components of a heterogeneous step"
+            )
     return [each._replace(given=[*each.given, *common.items()]) for each in written]
 
 
@@ -116,7 +122,7 @@ def job_id_of(options: Options, controller: Controller, voice: Voice) -> int:
         found = federation.job(int(array), controller, ShowFlag.ALL)
         return next(job.job_id for job in found if job.array_task_id == int(task))
     except (Refused, StopIteration):
-        raise voice.failure(f"Job {array}_{task} does not run") from None
+        raise voice.failure(f"Job {array}_{task} is not running") from None
 
 
 def job_of(job_id: int, written: list[Written], controller: Controller, voice: Voice) -> list[wire.Allocation]:
@@ -139,12 +145,12 @@ def _groups(typed: Options, usual: int, count: int, voice: Voice) -> list[int]:
     """Those that `1,3-5` names, of a job with so many."""
     text = typed.get("het_group", str(usual)) or ""
     if "het_group" in typed and count == 1:
-        raise voice.failure("--het-group is for an srun within a heterogeneous job")
+        raise voice.failure("--het-group can only be used within a heterogeneous job")
     if not re.fullmatch(r"[0-9]{1,9}(-[0-9]{1,9})?(,[0-9]{1,9}(-[0-9]{1,9})?)*", text):
         raise voice.failure(f'Invalid --het-group specification "{text}"')
     runs = [sorted(map(int, each.split("-"))) for each in text.split(",")]
     if (last := max(run[-1] for run in runs)) >= count:
-        raise voice.failure(f"The job has no part {last}: its parts are 0 to {count - 1}")
+        raise voice.failure(f"The job has no component {last}; valid components are 0 to {count - 1}")
     return sorted({group for run in runs for group in range(run[0], run[-1] + 1)})
 
 
@@ -157,7 +163,7 @@ def _completed(parts: list[Part], voice: Voice) -> list[Part]:
     if not all(each.command for each in parts):
         raise CommandError("srun: fatal: No command given to execute.")
     if parts[1:] and (name := next((name for name in _OF_ONE_PART for each in parts if name in each.options), None)):
-        raise voice.failure(f"--{name.replace('_', '-')} is not supported in a step of several parts")
+        raise voice.failure(f"--{name.replace('_', '-')} is not supported in a heterogeneous step")
     return [each._replace(options=_final(each, voice)) for each in parts]
 
 
@@ -180,5 +186,8 @@ def _with_few_enough_names(options: Options, voice: Voice) -> Options:
     most = min((int(each) for each in bounds if each.isdecimal()), default=0)
     if not 0 < most < len(named) or is_arbitrary(options):
         return options
-    voice.tell(f"Warning: {len(named)} nodes are named for a step of at most {most}, taking {fold(named[:most])}")
+    voice.tell(
+        f"Warning: the node list has {len(named)} nodes, but the step can use at most {most}; "
+        f"using {fold(named[:most])}"
+    )
     return {**options, "nodelist": ",".join(named[:most])}

@@ -61,7 +61,7 @@ def within(
         return found | {"nodes": "1", "ntasks": "1"}
     tasks, per_node = number(options, "ntasks", voice), number(options, "ntasks_per_node", voice)
     if "whole" in options and (other := next((name for name in ("exact", "exclusive") if name in options), None)):
-        raise voice.failure(f"--whole and --{other} exclude each other")
+        raise voice.failure(f"--whole and --{other} are mutually exclusive")
     allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
     if "nodes" not in typed:
         named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""

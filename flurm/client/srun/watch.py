@@ -133,7 +133,7 @@ class Watch:
             case wire.SrunUserMessage(msg=text):
                 self._voice.tell(text)
             case Unwritable(reason):
-                self._voice.complain(f"output cannot be written: {reason}")
+                self._voice.complain(f"cannot write task output: {reason}")
                 self._failure = 1 << 8
                 self._kill()
             case _:
@@ -154,7 +154,9 @@ class Watch:
                 self._voice.complain(error.message)
                 self._voice.complain(f"Task launch for {part.name} failed on node {node}: {error}")
                 if error.number == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET:
-                    self._voice.complain(f"{node} cannot read the request, as when its flurmd is of the first release")
+                    self._voice.complain(
+                        f"node {node} cannot decode the launch request; its flurmd may need an upgrade"
+                    )
                 self._not_launched(part, node, error.number)
             case Broken(part.streams, place):
                 self._voice.complain(heard.in_words(list(part.on)))

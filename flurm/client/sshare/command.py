@@ -81,12 +81,14 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print the accounts, and the user's own places in them."""
     given, operands = parse("sshare", OPTIONS, argv)
     if operands:
-        raise UsageError(f"sshare: error: Unknown arguments: {' '.join(operands)}; -u names users, -A accounts")
+        raise UsageError(
+            f"sshare: error: Unknown arguments: {' '.join(operands)}; use -u to select users and -A to select accounts"
+        )
     options = table.options_of(given, "users", "accounts", "format")
     if name_lists.told([table.titles(_columns(SharesResponse()), 17)], options):
         return 0
     if "accounts" in options and not parts(options["accounts"]):
-        raise CommandError("sshare: error: --accounts names no account")
+        raise CommandError("sshare: error: --accounts requires at least one account name")
     if named := clusters.named("sshare", options, controller):
         return clusters.in_turn(named, partial(_show, options), header=not options.keys() & {"json", "yaml"})
     return _show(options, controller())

@@ -82,7 +82,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     except ValueError as error:
         raise CommandError(f"sstat: error: {error}") from error
     if not named:
-        raise CommandError("sstat: error: name the jobs or steps to look at: -j JOB[.STEP]")
+        raise CommandError("sstat: error: specify the jobs or steps with -j JOB[.STEP]")
     table.show(columns, _lines(named, options, controller()), options)
     return 0
 
@@ -130,7 +130,7 @@ def _answers(step: wire.StepInfo, controller: Controller) -> dict[str, wire.Step
     answers = Nodes(controller, hostlist.expand(step.nodes)).ask_all(MessageType.REQUEST_JOB_STEP_STAT, asked)
     for node, answer in answers.items():
         if isinstance(answer, Refused) and answer.number != Errno.ESLURM_INVALID_JOB_ID:
-            _complain(f"{node} does not tell of {name_of(asked)}: {answer}")
+            _complain(f"cannot get statistics for step {name_of(asked)} from node {node}: {answer}")
     return {node: answer for node, answer in answers.items() if isinstance(answer, wire.StepStat)}
 
 

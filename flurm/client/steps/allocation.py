@@ -129,7 +129,9 @@ def confirm(job_id: int, controller: Controller, voice: Voice) -> wire.Allocatio
         except Refused as error:
             if not error.passes or time.monotonic() >= until_s:
                 raise
-            voice.tell(None if has_waited else f"Job {job_id} cannot be confirmed yet, retrying ({error})")
+            voice.tell(
+                None if has_waited else f"The allocation of job {job_id} cannot be confirmed yet, retrying ({error})"
+            )
         has_waited = True
         time.sleep(1)
 
@@ -147,7 +149,7 @@ def give_back(job_id: int, wait_status: int, controller: Controller, voice: Voic
                 time.sleep(1)
                 continue
         return
-    voice.complain(f"Unable to clean up job allocation {job_id}: no controller answers")
+    voice.complain(f"Unable to clean up job allocation {job_id}: no controller is responding")
 
 
 def cpus_of(got: wire.Allocation) -> list[int]:

@@ -37,7 +37,7 @@ class Inbox:
 
     def __init__(self, controller: Controller) -> None:
         if isinstance(controller.signer, JwtSigner):
-            raise NotSetUp("nodes take no token of SLURM_JWT: unset it")
+            raise NotSetUp("node daemons do not accept JWT authentication; unset SLURM_JWT")
         config = controller.config
         self._signer = controller.signer
         self._believed = {0, os.getuid(), uid_of(config.slurm_user), uid_of(config.slurmd_user)}

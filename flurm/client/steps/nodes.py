@@ -91,6 +91,6 @@ class Nodes:
 
     def ask_all(self, msg_type: int, record: Record, timeout_s: float = 0) -> dict[str, Record | Refused]:
         """The same of each node."""
-        with pool("asks nodes", AT_ONCE) as asking:
+        with pool("sends RPCs to nodes", AT_ONCE) as asking:
             answers = asking.map(lambda name: self.ask(name, msg_type, record, timeout_s), self.names)
             return dict(zip(self.names, answers, strict=True))

@@ -37,12 +37,12 @@ def listen(config: Config, serve: Callable[[socket.socket], None], lasting: int 
     def accept() -> None:
         while places.acquire():
             try:
-                helper("serves a caller", partial(one, listener.accept()[0])).start()
+                helper("serves a connection", partial(one, listener.accept()[0])).start()
             except OSError:  # no descriptor until somebody has left
                 places.release()
                 time.sleep(0.1)
 
-    helper("waits for callers", accept).start()
+    helper("accepts connections", accept).start()
     return int(listener.getsockname()[1])
 
 

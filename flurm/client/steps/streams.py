@@ -51,7 +51,7 @@ class Broken(NamedTuple):
 
     def in_words(self, names: Sequence[str]) -> str:
         """What the user is told; `names` are those of the step's nodes."""
-        return f"the connection to {names[self.node]} has broken: output of its tasks is lost"
+        return f"the connection to node {names[self.node]} was lost; output from its tasks is missing"
 
 
 class Streams:
@@ -176,7 +176,7 @@ class Streams:
 def feed(takers: Sequence[tuple[End, Streams, set[int]]]) -> None:
     """Send what can be read at each end to its tasks on those nodes; all who share a file get all of it."""
     for handle in {source.handle for source, _, _ in takers}:
-        helper("sends input", partial(_feed, handle, takers)).start()
+        helper("forwards standard input to tasks", partial(_feed, handle, takers)).start()
 
 
 def _feed(handle: int, takers: Sequence[tuple[End, Streams, set[int]]]) -> None:

@@ -72,7 +72,9 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     given, operands = parse("strigger", OPTIONS, argv)
     options = dict(given)
     if operands:
-        raise UsageError(f"strigger: error: Unrecognized option: {operands[0]}; nodes follow -n without a blank")
+        raise UsageError(
+            f"strigger: error: Unrecognized option: {operands[0]}; write node names directly after -n, without a space"
+        )
     if len(modes := options.keys() & {"set", "get", "clear"}) != 1:
         raise _wrong("You must use exactly one of the following options: --set, --get or --clear")
     mode, asked = modes.pop(), _described(options)
@@ -115,12 +117,12 @@ def _set(asked: Trigger, options: Options, controller: Callable[[], Controller])
         raise _wrong(f"You must specify a trigger ({', '.join(f'--{name}' for name in _EVENTS)})")
     _check_program(asked.trigger_array_program)
     if asked.trigger_array_res_id and options.get("node"):
-        raise _wrong("--jobid stands for the nodes of its job, and does not go with --node")
+        raise _wrong("--jobid selects the nodes of the job and cannot be combined with --node")
     if not asked.trigger_array_res_id:
         if Of.JOB in resources:
             raise _wrong("You must specify a --jobid value")
         if len(resources) > 1:
-            raise _wrong("events of nodes, controllers and accounting each need a trigger of their own")
+            raise _wrong("node, controller and accounting events cannot be combined in one trigger")
         asked.trigger_array_res_type = int(resources.pop())
         asked.trigger_array_res_id = None if asked.trigger_array_res_type == Of.OTHER else options.get("node") or "*"
     controller().ask(MessageType.REQUEST_TRIGGER_SET, TriggerMessage([asked]))
@@ -139,7 +141,7 @@ def _clear(asked: Trigger, options: Options, controller: Callable[[], Controller
     if not (asked.trigger_array_trig_id or asked.trigger_array_res_id or "user" in options):
         raise _wrong("You must specify a --id, --jobid, or --user to clear")
     if narrower := next((name for name in (*_EVENTS, "node", "program") if name in options), None):
-        raise _wrong(f"--clear goes by --id, --jobid and --user alone, not by --{narrower}")
+        raise _wrong(f"--clear selects triggers only by --id, --jobid and --user, not by --{narrower}")
     controller().ask(MessageType.REQUEST_TRIGGER_CLEAR, TriggerMessage([asked]))
 
 

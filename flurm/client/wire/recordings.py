@@ -56,7 +56,7 @@ def find(paths: Iterable[Path]) -> list[Path]:
         if path.is_dir():
             below = sorted(path.rglob("frames*.bin"))
             if not below:
-                raise RecordingError(f"{path}: no frames.bin in it or below")
+                raise RecordingError(f"{path}: no frames.bin found in this directory or its subdirectories")
             found += below
         else:
             found.append(path.with_name("frames.bin") if path.name == "meta.json" else path)
@@ -73,7 +73,7 @@ def messages(path: Path) -> Iterator[Item]:
     try:
         described = json.loads(meta.read_text())
     except ValueError as error:
-        raise RecordingError(f"{meta}: not JSON: {error}") from error
+        raise RecordingError(f"{meta}: invalid JSON: {error}") from error
     rows = list(_rows(described))
     if not rows and data:
         yield from from_bytes(data, str(path))
@@ -86,7 +86,7 @@ def from_bytes(data: bytes, path: str = "-", version: int | None = None) -> Iter
     if data and _HEX.fullmatch(data):
         digits = re.sub(rb"[\s:]", b"", data)
         if len(digits) % 2:
-            raise RecordingError(f"{path}: an odd number of hexadecimal digits")
+            raise RecordingError(f"{path}: the hex dump has an odd number of digits")
         data = bytes.fromhex(digits.decode())
     prefixed = _U32.pack(len(data)) + data
     if len(data) >= 2 and not _is_prefixed(data) and guess_kind(prefixed) != "unknown":
@@ -135,7 +135,9 @@ def _described(rows: list[tuple[str, dict[str, Any]]], data: bytes, path: str) -
             or not isinstance(length, int)
             or not 0 <= offset <= offset + length <= len(data)
         ):
-            raise RecordingError(f"{path}: row {number} of meta.json points outside of the file: {offset}, {length}")
+            raise RecordingError(
+                f"{path}: row {number} of meta.json points outside of the file (offset {offset}, length {length})"
+            )
         one = data[offset : offset + length]
         kind = row.get("kind") or guess_kind(one)
         tracker = trackers.setdefault((step, row.get("conn")), PersistVersion())

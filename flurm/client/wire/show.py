@@ -50,7 +50,7 @@ class UnknownSubject(Exception):
     def __init__(self, name: str, near: list[str]) -> None:
         self.near = near
         hint = f"; did you mean {', '.join(near)}?" if near else ""
-        super().__init__(f"no message or record is called {name!r}{hint}")
+        super().__init__(f"unknown message or record type {name!r}{hint}")
 
 
 class Subject(msgspec.Struct, frozen=True):
