@@ -227,7 +227,7 @@ def test_a_key_that_this_user_may_not_read_is_not_said_to_be_the_wrong_one(docto
     assert flurm("cert", "bootstrap", "--cluster", "test", "made", "a").status == 0
     shutil.copytree("made/a", "state/tls")
     monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", denied)
-    assert "state/tls/key.pem: Permission denied -> run as the owner" in doctor("keys", "failure")
+    assert "state/tls/key.pem: Permission denied -> run as its owner" in doctor("keys", "failure")
 
 
 def test_a_controller_whose_certificate_is_not_accepted_is_not_to_be_started(flurm, monkeypatch):

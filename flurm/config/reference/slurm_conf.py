@@ -3,12 +3,12 @@
 import re
 
 from flurm.config.reading import CLUSTER, RESTART_SETTINGS
-from flurm.config.reference.flurm_toml import SECTIONS
+from flurm.config.reference.flurm_toml import SECTIONS, describe_type
 from flurm.config.reference.markdown import descriptions, render_page, render_table
 from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, State
 from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import Since
-from flurm.config.slurmconf.kinds import POWER_ACTION
+from flurm.config.slurmconf.kinds import POWER_ACTION, TEXT
 from flurm.config.slurmconf.parameters import PARAMETERS
 
 PAGE = "slurm-conf.md"
@@ -55,7 +55,7 @@ def summarize(table: str, key: Key) -> str:
 def _row(table: str, key: Key) -> list[str]:
     return [
         f"`{key.name}`",
-        key.kind.name,
+        _type(table, key),
         _default(key) if table == SLURM_CONF.file else "",
         "rejected" if key.kind is POWER_ACTION else _STATUS[key.state],
         _restart(key.sets),
@@ -63,12 +63,22 @@ def _row(table: str, key: Key) -> list[str]:
     ]
 
 
+def _type(table: str, key: Key) -> str:
+    """Return the type of a key. Some are read as strings and then validated by the parser of the flurm.toml key."""
+    # Node keys are left out: in slurm.conf they can be host lists, and Gres cannot be a table.
+    if key.kind is TEXT and table in (SLURM_CONF.file, "PartitionName"):
+        for each in SECTIONS[_TOML_SECTIONS[table]].keys:
+            if each.target == key.sets:
+                return describe_type(each.parse)
+    return key.kind.name
+
+
 def _options() -> str:
     rows = (
         [
             each.key,
             f"`{each.name}`",
-            each.kind.name or "flag",
+            each.kind.name or ("flag" if each.state is State.ACTS else ""),
             _STATUS[each.state],
             _restart(each.sets),
             _sentence(each.note),
