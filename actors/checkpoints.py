@@ -114,7 +114,7 @@ class Checkpoints:
         except (StorageError, OSError) as problem:
             failure = str(problem)
         except Exception as problem:
-            log.exception("a bug in writing checkpoints")
+            log.exception("unexpected error while writing a checkpoint")
             failure = in_words(problem)
         now_s = self._env.clock.monotonic()
         self._pace.ended(begun_s, now_s)
@@ -128,7 +128,9 @@ class Checkpoints:
             left.unlink(missing_ok=True)  # by a controller that ended meanwhile
         before = file.stat().st_size if file.exists() else 0
         if shutil.disk_usage(file.parent).free < 2 * before + LEFT_FREE:
-            raise StorageFull(f"writing {file}: it would take the last room on this disk, which others may need")
+            raise StorageFull(
+                f"writing {file}: not enough free disk space; the checkpoint was skipped to avoid filling the disk"
+            )
         states: list[State] = []
 
         def newest() -> State:
@@ -148,14 +150,16 @@ class Checkpoints:
         if index > self._env.published.cluster_index:
             kept = file.with_name(f"{self._env.config.controller_name}-{index}.tar.gz")
             file.replace(kept)
-            log.warning("the last checkpoint is of a later state than this one, and stays", file=str(kept))
+            log.warning(
+                "existing checkpoint is newer than the current state; keeping it under another name", file=str(kept)
+            )
 
     def _tell(self, failure: str | None, took_s: float) -> None:
         before = self._env.published.checkpoints
         if failure is None:
             told = Snapshots(before.taken + 1, took_s, before.failed)
             if before.failure is not None:
-                log.info("checkpoints are written again", file=str(self.file))
+                log.info("checkpoint writes are succeeding again", file=str(self.file))
         else:
             told = Snapshots(before.taken, before.took_s, before.failed + 1, failure)
             if failure != before.failure:

@@ -125,7 +125,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         published = self.system.env.published
         may_go = published.in_charge and len(published.members.voters) > 1
         if service.answering.is_reason_to_go(self.monotonic_s()) and may_go:
-            log.error("no write is answered here: another controller shall lead")
+            log.error("write requests keep timing out on this controller; transferring leadership")
             self.send_request(CONSENSUS, TransferLeadership(), "hand over")
 
     def _next(self, state: State) -> Arrival | None:
@@ -161,7 +161,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             when_waiting(None)
 
     def _work(self, arrival: Arrival, desk: Desk) -> Asking[None]:
-        with self.system.env.failures.of("requests"):
+        with self.system.env.failures.of("handling client requests"):
             yield from self._serve(arrival, desk)
 
     def _serve(self, arrival: Arrival, desk: Desk) -> Asking[None]:
@@ -183,7 +183,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
                     return
             has_waited = arrival.exchange is not None or desk.service.may_be_outdated(exchange)
             if arrival.forwarded is None and has_waited and has_hung_up(connection):
-                raise Refusal("given_up", f"{exchange.name} has waited here until its sender gave up")
+                raise Refusal("given_up", f"the client disconnected while its {exchange.name} request was queued")
             reply = yield from self._answer(exchange, desk)
             self.ensure_alive()
             if reply is not None:
@@ -191,14 +191,14 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             self._count(exchange, time.monotonic() - began_s, desk)
         except DecodeError as error:
             desk.service.count_refusal("undecodable")
-            log.warning("request undecodable", peer=arrival.peer[0], reason=str(error))
+            log.warning("cannot decode request", peer=arrival.peer[0], reason=str(error))
         except Refusal as refusal:
             self._refuse(arrival, refusal, desk)
         except NotInCharge as not_here:
             if isinstance(connection, ForwardedConnection):
                 connection.refuse(not_here.begun)
         except OSError as error:
-            log.debug("client gone", peer=arrival.peer[0], reason=str(error))
+            log.debug("client disconnected", peer=arrival.peer[0], reason=str(error))
         finally:
             if not is_queued:
                 self._finish(arrival, exchange, desk)
@@ -260,7 +260,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         try:
             self._send(connection, data)
         except OSError as error:
-            log.debug("client gone", reason=str(error))
+            log.debug("client disconnected", reason=str(error))
 
     def _patience_s(self) -> float:
         """How long a client may take to read its reply (MessageTimeout)."""

@@ -170,7 +170,10 @@ class Consensus(GenServer[ControllerEnvironment]):
                 self._publish(state)
                 self._hand_over_if_the_disk_hangs(state)
             case Impatient(sender) if sender is state.asking:
-                log.warning("log not committed in time", commit_index=state.server.commit_index)
+                log.warning(
+                    "timed out waiting for the Raft log to be committed during recovery",
+                    commit_index=state.server.commit_index,
+                )
                 self._hand_out(state, sender)
         return NoReply(state)
 
@@ -193,7 +196,10 @@ class Consensus(GenServer[ControllerEnvironment]):
     def _hand_over_if_the_disk_hangs(self, state: State) -> None:
         status = self.system.env.published.consensus
         if status is not None and state.hanging.is_reason_to_go(status, self.monotonic_s()):
-            log.error("the disk hangs: another controller shall lead", state_dir=self.system.env.config.state_dir)
+            log.error(
+                "Raft log writes are stalled on this disk; transferring leadership",
+                state_dir=self.system.env.config.state_dir,
+            )
             self._happen(state, v.TransferLeadership(token=_UNASKED))
 
     def _look_how_far_the_state_is(self, state: State) -> None:
@@ -239,12 +245,12 @@ class Consensus(GenServer[ControllerEnvironment]):
                 case e.TakeSnapshot():
                     self._tell_subscriber(state, effect)
                 case e.BecameLeader(term):
-                    log.info("leader", term=term)
+                    log.info("elected Raft leader", term=term)
                     self.system.env.published.leader = state.server.member
                     self._tell_subscriber(state, m.LeadershipChanged(term))
                     self._publish(state)
                 case e.SteppedDown(term, leader):
-                    log.warning("no longer leader", term=term, leader=leader)
+                    log.warning("stepped down as Raft leader", term=term, leader=leader)
                     self.system.env.published.leader = leader
                     self._tell_subscriber(state, m.LeadershipChanged(0))
                     self._publish(state)
@@ -261,14 +267,18 @@ class Consensus(GenServer[ControllerEnvironment]):
             return
         if status.not_voting:
             # In term 0 nothing suggests a lost disk: this is how every new cluster starts.
-            (log.warning if status.term else log.info)("this controller does not vote", reason=status.not_voting)
+            (log.warning if status.term else log.info)(
+                "this controller does not vote in Raft elections yet", reason=status.not_voting
+            )
         else:
-            log.info("this controller may vote now", term=status.term, last_index=status.last_index)
+            log.info("this controller can now vote in Raft elections", term=status.term, last_index=status.last_index)
 
     def _send_chunk(self, state: State, effect: e.SendChunk) -> None:
         """Reading waits for the disk, so somebody else does it."""
         member, store, peers = state.server.member, state.store, state.peers
-        self.system.beside(lambda: bulk.send_chunk(effect, member, store, peers), "sends a piece of a snapshot")
+        self.system.beside(
+            lambda: bulk.send_chunk(effect, member, store, peers), "sends a snapshot chunk to another controller"
+        )
 
     def _committed(self, state: State, entries: Any, tokens: Any) -> None:
         """Entries go to the state manager; whoever asked for a change of members is answered here."""

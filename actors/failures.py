@@ -48,7 +48,7 @@ class Failures:
             self._lasting.discard(work)
             return False
         self._lasting.add(work)
-        log.exception("fails again and is left out", work=work)
+        log.exception("internal task failed repeatedly; skipping it", work=work)
         return True
 
     def tell(self, work: str, why: str) -> None:
@@ -74,7 +74,7 @@ class Failures:
         found = {}
         for work, (since_s, awaited, excuse) in self._watched.copy().items():
             if (waited_s := self._now_s() - since_s) >= HANGS_S:
-                found[work] = excuse() or f"has waited for {awaited} for {waited_s:.0f} s"
+                found[work] = excuse() or f"no response from {awaited} for {waited_s:.0f} s"
         return found
 
     def _recent(self) -> dict[str, str]:

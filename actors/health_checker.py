@@ -69,7 +69,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         healthy = not missing and consensus is not None and consensus.leader is not None and serves
         state: dict[str, Any] = {"status": "healthy" if healthy else "unhealthy", "consensus": role}
         state |= NO_FIGURES
-        with self.system.env.failures.of("figures of nodes and jobs"):
+        with self.system.env.failures.of("counting nodes and jobs"):
             state |= census(self.system.env.published.known_cluster)
         if consensus is not None and consensus.not_voting:
             state |= {"status": "unhealthy", "not_voting": consensus.not_voting}
@@ -95,7 +95,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         if failing := self.system.env.failures.lasting():
             state["failing"] = failing
         if state["status"] != before.get("status"):
-            log.info("health changed", status=state["status"], missing=missing)
+            log.info("controller health changed", status=state["status"], missing=missing)
         self.system.env.published.health = state
         return state
 

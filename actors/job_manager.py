@@ -127,7 +127,7 @@ class JobManager(GenServer[ControllerEnvironment]):
                         with self._failures.of("job completion"):
                             self.system.env.completions.tell(self._cluster(), effect.job_id)
                 if ProgramsChanged() in effects:
-                    with self._failures.of("programs around jobs"):
+                    with self._failures.of("running controller hook programs"):
                         self._follow_programs()
             case m.Request(command):
                 self._execute(command)
@@ -138,16 +138,16 @@ class JobManager(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def _take_charge(self, state: State) -> None:
-        with self._failures.of("the cluster's configuration"):
+        with self._failures.of("applying the cluster configuration"):
             self._configure(state)
         self._programs.stop()  # what an earlier term of this controller began is begun anew
-        with self._failures.of("programs around jobs"):
+        with self._failures.of("running controller hook programs"):
             self._follow_programs()
-        with self._failures.of("triggers for controllers"):
+        with self._failures.of("checking controller event triggers"):
             self._tell_of_controller()
         if self._cluster().settings.power is not None:
             self._execute(c.LookAtPower(now_s=int(self.now_s()), is_new_leader=True))
-        with self._failures.of("times of jobs"):
+        with self._failures.of("checking job time limits and deadlines"):
             self._look_at_the_clock(int(self.now_s()), state)
 
     def _count_end(self, how: str, state: State) -> None:
@@ -166,9 +166,9 @@ class JobManager(GenServer[ControllerEnvironment]):
                 self._look_around(state)
                 self.send_after(CLOCK_S, "clock")
             case Ended():
-                with self._failures.of("programs around jobs"):
+                with self._failures.of("running controller hook programs"):
                     if self._programs.is_unrunnable(message):
-                        self._failures.tell("the site's programs", message.error or "")
+                        self._failures.tell("starting site-configured programs", message.error or "")
                     over = self._programs.ended(message, self._cluster(), self.now_s())
                     if over is not None and self.system.env.published.in_charge:
                         self._execute(over)
@@ -181,19 +181,19 @@ class JobManager(GenServer[ControllerEnvironment]):
     def _look_around(self, state: State) -> None:
         """What there is to do every second."""
         self._configure_if_version_changed(state)
-        with self._failures.of("programs around jobs"):
+        with self._failures.of("running controller hook programs"):
             self._follow_programs()
         if self.system.env.published.in_charge and keeps_up(self.system, CONSENSUS):
-            with self._failures.of("times of jobs"):
+            with self._failures.of("checking job time limits and deadlines"):
                 self._look_at_the_clock(int(self.now_s()), state)
-            with self._failures.of("reservations, crontabs and turns"):
+            with self._failures.of("updating reservations, crontabs and gang scheduling"):
                 for command in calendars.due(self._cluster(), int(self.now_s()), self.system.env.published.in_charge_s):
                     self._execute(command)
-            with self._failures.of("triggers for controllers"):
+            with self._failures.of("checking controller event triggers"):
                 self._look_at_backups(state)
             for done in self._programs.untaken(self.now_s()):
                 self._execute(done)
-        with self._failures.of("scripts of jobs that are gone"):
+        with self._failures.of("deleting unused job scripts"):
             self._collect_blobs(state)
 
     @property
@@ -245,7 +245,7 @@ class JobManager(GenServer[ControllerEnvironment]):
     def _configure_if_version_changed(self, state: State) -> None:
         """Propose the settings that had to be left out until a newer machine version became active."""
         if self.system.env.published.in_charge and 0 < state.configured_version < self._cluster().machine_version:
-            with self._failures.of("the cluster's configuration"):
+            with self._failures.of("applying the cluster configuration"):
                 self._configure(state)
 
     def _configure(self, state: State) -> None:
@@ -255,8 +255,8 @@ class JobManager(GenServer[ControllerEnvironment]):
         state.configured_version = cluster.machine_version
         if reading is not None and self.system.env.peers is not None and is_stale(reading, cluster):
             log.error(
-                "own configuration files are older than the cluster's configuration, which is kept: make them "
-                "what the others have, then reconfigure",
+                "local configuration files are older than the cluster's configuration and are ignored; copy the "
+                "current files from another controller, then run `scontrol reconfigure`",
                 source=reading.config.source,
             )
             return
@@ -291,7 +291,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             return
         state.collected_s = self.monotonic_s()
         gone = self.system.env.store.blobs.collect(blobs_of(self._cluster()))
-        log.debug("blobs collected", removed=len(gone))
+        log.debug("deleted unused job scripts and environments", removed=len(gone))
 
     def _execute(self, command: c.AnyCommand, sender: Sender | None = None) -> None:
         self.cast(CONSENSUS, m.propose(command, sender))

@@ -152,12 +152,12 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.peer_check.survey = None
         state.signals, state.doubts = SignalLines(), Doubts()
         effects: tuple[Effect, ...] = ()
-        with self._failures.of("what is still to be done"):
+        with self._failures.of("resuming node requests after a leader change"):
             effects = outstanding(cluster)
-        with self._failures.of("heartbeats of nodes"):
+        with self._failures.of("checking node heartbeats"):
             effects += (PingNodes(tuple(name for name in cluster.node_order if _is_watched(cluster.nodes[name]))),)
         self._carry(effects, state)
-        with self._failures.of("submitters of allocations"):
+        with self._failures.of("checking that srun and salloc are still running"):
             for job_id in cluster.active:
                 self._send(agent.Task(agent.Kind.ROLL_CALL_AFTER_GAP, "", job_id), state)
 
@@ -188,7 +188,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case m.NodeRequest(command, reply_to):
                 self.cast(CONSENSUS, m.propose(command, reply_to))
                 if isinstance(command, c.UpdateNode):
-                    with self._failures.of("launches that get lost"):
+                    with self._failures.of("handling lost job launches"):
                         self._carry((PingNodes(tuple(state.doubts.forgiven(command, self._cluster()))),), state)
             case _:
                 raise NotImplementedError(repr(message))
@@ -197,10 +197,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
             case agent.Sent():
-                with self._failures.of("answers of nodes"):
+                with self._failures.of("processing node replies"):
                     self._sent(message, state)
             case node_probes.ProbeResult():
-                with self._failures.of("heartbeats of nodes"):
+                with self._failures.of("checking node heartbeats"):
                     self._mark_down(state.peer_check.record(self.system, message, state.silences.by_node), state)
             case AskAgain(name):
                 state.in_doubt.discard(name)
@@ -224,7 +224,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._beat(state)
             case "health":
                 tick_s = HEALTH_TICK_S
-                with self._failures.of("health checks of nodes"):
+                with self._failures.of("scheduling node health checks"):
                     tick_s = self._check_health(state)
                 self._arm("health", tick_s, state)
         self._count(state)
@@ -249,7 +249,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._send(agent.Task(agent.Kind.RECONFIGURE, name), state)
 
     def _take_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
-        with self._failures.of("registrations of nodes"):
+        with self._failures.of("processing node registrations"):
             node = self._cluster().nodes.get(command.name)
             if node is not None and self.system.env.published.in_charge and state.doubts.is_hearsay(command, node):
                 self._check(command, node, reply_to, state)
@@ -258,7 +258,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def _register(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
         env = self.system.env
-        with self._failures.of("registrations of nodes"):
+        with self._failures.of("processing node registrations"):
             if (node := self._cluster().nodes.get(command.name)) is not None:
                 if (held := state.held.pop(node.name, None)) is not None:
                     self.reply(held.reply_to, state.doubts.answer_to(held.command, command, self._cluster()))
@@ -267,7 +267,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 command = sparing(command, state.taken, self._cluster())
             self._registered(command, state)
         self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False, sender=""), reply_to))
-        with self._failures.of("launches that get lost"):
+        with self._failures.of("handling lost job launches"):
             for each in state.doubts.after(command, self._cluster(), env.config.beats_until_down):
                 self.cast(CONSENSUS, m.propose(each))
 
@@ -285,7 +285,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def _tell_of(self, node: Node, doubt: str | None) -> None:
         if doubt is not None:
-            log.warning("node in doubt", node=node.name, reason=doubt)
+            log.warning("node problem detected", node=node.name, reason=doubt)
             self._failures.tell("nodes", f"{node.name}: {doubt}")
 
     def _registered(self, command: c.RegisterNode, state: State) -> None:
@@ -294,7 +294,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self.system.env.published.registered_under[command.name] = self._cluster().fingerprint
         if command.startup and command.joins is not None:
             for name, why in dynamic.left_out(self._cluster(), command.joins).items():
-                log.warning("node not in a partition that it names", node=command.name, partition=name, reason=why)
+                log.warning(
+                    "node was not added to a partition that it requested", node=command.name, partition=name, reason=why
+                )
 
     def _carry(self, effects: tuple[Effect, ...], state: State) -> None:
         for effect in effects:
@@ -304,7 +306,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             if isinstance(effect, CallMoreSruns) and effect.job_id not in state.calling:
                 state.calling.add(effect.job_id)
                 self.send_after(CALM_S, Calm(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS)))
-            with self._failures.of("what nodes are told"):
+            with self._failures.of("sending requests to nodes"):
                 for task in agent.tasks_of(effect, self._cluster(), prologs=launches_prologs(self.system.env.config)):
                     if task.kind is agent.Kind.SIGNAL:
                         self._line_up(task, state)
@@ -404,11 +406,16 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """A job that cannot be launched is RUNNING all the same, so the administrator has to be told."""
         env, task = self.system.env, sent.task
         if sent.is_stuck:
-            self._failures.tell("launches", f"{task.node} does not come to job {task.job_id}: its spool may hang")
+            self._failures.tell(
+                "launching jobs",
+                f"node {task.node} is stuck launching job {task.job_id}: its spool directory may be unresponsive",
+            )
         if sent.lacks_blobs and task.job_id in self._cluster().jobs:
-            self._failures.tell("scripts of jobs", f"job {task.job_id}: {sent.error}")
+            self._failures.tell("reading job scripts", f"job {task.job_id}: {sent.error}")
             digests = blobs_of_job(self._cluster().jobs[task.job_id])
-            self.system.beside(lambda: mend(env.store.blobs, digests, env.blob_exchange), "mends a job's script")
+            self.system.beside(
+                lambda: mend(env.store.blobs, digests, env.blob_exchange), "repairs a missing or damaged job script"
+            )
 
     def _heard(self, name: str, state: State) -> None:
         """A node has answered; it may have been marked as silent by the controller that was in charge before."""
@@ -467,7 +474,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.silences.beat(cluster.nodes)
         state.doubts.keep_to(cluster.nodes)
         for name, node in cluster.nodes.items():
-            with self._failures.of("heartbeats of nodes"):
+            with self._failures.of("checking node heartbeats"):
                 if (doubt := state.doubts.beat(node, asks=asks_all)) and name not in state.silences.by_node:
                     self._set_aside(node, doubt)
                 if _is_watched(node):

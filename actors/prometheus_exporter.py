@@ -144,7 +144,7 @@ def _tried(where: str, open_one: Callable[[], _Opened]) -> _Opened | str:
         return open_one()
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
-        log.error("http address not available", address=where, reason=reason)
+        log.error("cannot listen on the HTTP address", address=where, reason=reason)
         return reason
 
 

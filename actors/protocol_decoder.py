@@ -51,14 +51,21 @@ class Decoder:
     def decode(self, msg_type: int, body: bytes, version: int) -> Record | None:
         """The record of a request's body. Raises DecodeError, also for a message in quarantine."""
         if (msg_type, version) in self.quarantined:
-            raise DecodeError(message_name(msg_type), "", 0, "its codec is in quarantine")
+            raise DecodeError(
+                message_name(msg_type),
+                "",
+                0,
+                "the decoder for this message type is in quarantine (disabled) after repeated crashes",
+            )
         try:
             return decode_body(msg_type, body, version, trailing=True)
         except DecodeError:
             raise
         except Exception as error:
             self._report(Crashed(msg_type, version, repr(error)))
-            raise DecodeError(message_name(msg_type), "", 0, f"its codec failed: {error!r}") from error
+            raise DecodeError(
+                message_name(msg_type), "", 0, f"the decoder for this message type failed: {error!r}"
+            ) from error
 
 
 class State(msgspec.Struct):
@@ -92,7 +99,12 @@ class ProtocolDecoder(GenServer[ControllerEnvironment]):
             raise NotImplementedError(repr(message))
         where = (message.msg_type, message.version)
         state.crashes[where] = state.crashes.get(where, 0) + 1
-        log.error("codec crashed", message=message_name(message.msg_type), version=message.version, error=message.error)
+        log.error(
+            "unexpected error in a Slurm message decoder",
+            message=message_name(message.msg_type),
+            version=message.version,
+            error=message.error,
+        )
         if state.crashes[where] >= CRASHES_UNTIL_QUARANTINE and where not in state.quarantined:
             state.quarantined |= {where}
             self._publish(state.quarantined)

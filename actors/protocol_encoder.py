@@ -42,7 +42,7 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
         if message == "sweep":
             cluster = self.system.env.published.known_cluster
             if cluster is not None:
-                with self.system.env.failures.of("kept forms of jobs"):
+                with self.system.env.failures.of("pruning the cache of encoded job records"):
                     state.sweep(cluster)
                     _give_back(state, len(cluster.jobs))
             self.send_after(SWEEP_S, "sweep")

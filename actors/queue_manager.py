@@ -41,7 +41,7 @@ class QueueManager(GenServer[ControllerEnvironment]):
             case m.QueueOrder(cluster, now_s):
                 if state.cluster is not cluster or state.now_s != now_s:
                     queue = None
-                    with self.system.env.failures.of("the order of the queue"):
+                    with self.system.env.failures.of("sorting the pending job queue"):
                         queue = state.queue.following(cluster, now_s) if state.queue else Queue(cluster, now_s)
                     order = () if queue is None else queue.order
                     self.system.env.published.over_budget = OverBudget() if queue is None else queue.over_budget

@@ -71,7 +71,7 @@ class SchedulerPlugin(GenServer):
                 try:
                     plan = state.policy.plan(cluster, order, now_s)
                 except Exception as error:
-                    log.exception("policy failed", plugin=self.name)
+                    log.exception("scheduler plugin raised an exception", plugin=self.name)
                     return Reply(m.NoPlan(in_words(error)), self._afresh(state))
                 return Reply(plan, State(state.policy, state.plans + 1))
         raise NotImplementedError(repr(request))

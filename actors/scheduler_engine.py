@@ -193,7 +193,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         config = self.system.env.config
         state.interval_s = config.schedule_interval / 1000
         if state.plugin != config.scheduler_plugin:
-            log.info("another scheduler plugin", plugin=config.scheduler_plugin, before=state.plugin)
+            log.info("scheduler plugin changed", plugin=config.scheduler_plugin, before=state.plugin)
             state.plugin, state.selection, state.planned = (
                 config.scheduler_plugin,
                 Selection(config.scheduler_plugins),
@@ -275,13 +275,13 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                 plan = self._ask(name, request, selection)
                 selection.succeeded(name)
             except (OtpError, NotInstalled, PolicyFailed) as error:
-                log.error("scheduler plugin failed, the next one is asked", plugin=name, reason=str(error))
+                log.error("scheduler plugin failed; trying the next plugin", plugin=name, reason=str(error))
                 plan, state.statistics.failures = None, state.statistics.failures + 1
                 selection.failed(name, str(error), self.monotonic_s())
             state.statistics.trouble = selection.trouble
             if plan is not None:
                 return name, plan
-        raise PolicyFailed("no plugin has made a plan")
+        raise PolicyFailed("no scheduler plugin produced a plan")
 
     def _ask(self, name: str, request: m.MakePlan, selection: Selection) -> Plan | None:
         self._ensure_plugins(name)
@@ -295,13 +295,15 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             raise
         if plan is None or isinstance(plan, Plan):
             return plan
-        raise PolicyFailed(plan.why if isinstance(plan, m.NoPlan) else f"{plan!r:.60} is no plan")
+        raise PolicyFailed(
+            plan.why if isinstance(plan, m.NoPlan) else f"the scheduler plugin returned {plan!r:.60} instead of a Plan"
+        )
 
     def _reckon(self, state: State) -> None:
         """Have usage and priorities brought up to date, one command after the other."""
         env = self.system.env
         if env.published.in_charge and not state.reckoning:
-            with env.failures.of("priorities"):
+            with env.failures.of("recalculating job priorities"):
                 now_s, dampening = int(self.now_s()), env.config.fair_share_dampening_factor
                 for command in reckoning.due(env.published.cluster, now_s, dampening, env.published.in_charge_s):
                     state.reckoning = True
@@ -311,14 +313,14 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
     def _hand_over_if_due(self, state: State) -> None:
         """After a cycle that has failed: what keeps this controller from planning may not be there on another one."""
         if state.failing.is_reason_to_go(self.monotonic_s()) and len(self.system.env.published.members.voters) > 1:
-            log.error("no cycle succeeds here: another controller shall lead")
+            log.error("scheduling cycles keep failing on this controller; transferring leadership")
             self.send_request(CONSENSUS, TransferLeadership(), "hand over")
 
     def _ensure_plugins(self, wanted: str) -> None:
         """Start the plugins that are not there: the first time, and after their supervisor was restarted."""
         known = {**BUILT_IN, **self.system.env.scheduler_plugins}
         if wanted not in known:
-            raise NotInstalled(f"no package here has a scheduler plugin {wanted}")
+            raise NotInstalled(f"scheduler plugin {wanted} is not installed")
         for name in {*BUILT_IN, wanted}:
             if self.system.whereis(name) is None:
                 try:

@@ -147,8 +147,10 @@ class StateManager(GenServer[ControllerEnvironment]):
         try:
             env.accounts.note(index, command.now_s, list(reports_of(change, env.store.blobs.get)))
         except Exception as error:  # every controller would die of it, again and again
-            log.exception("a change is missing from the history", index=index)
-            env.failures.tell("reports for accounting", in_words(error))
+            log.exception(
+                "cannot create accounting records for a state change; it will be missing from the history", index=index
+            )
+            env.failures.tell("creating accounting records", in_words(error))
         return change.outcome
 
     def _report_from(self, state: State) -> None:
@@ -176,7 +178,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         try:
             return read()
         except machine.Unsupported as error:
-            log.error("this controller cannot go on", reason=str(error))
+            log.error("this release cannot read the cluster state; stopping the controller", reason=str(error))
             self.system.env.control.fail(str(error))
             raise
 
@@ -197,7 +199,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         if reading is None or state.in_charge or not wanted or self.system.env.peers is None:
             return
         if again or reading.fingerprint != wanted:
-            self.system.beside(self.system.env.control.follow, "reads the configuration again")
+            self.system.beside(self.system.env.control.follow, "reloads the configuration")
 
     def _take_charge_if_due(self, state: State) -> None:
         """The first entry of the own term that is applied shows that nothing from before is missing."""
@@ -208,7 +210,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         state.in_charge = True
         self.system.env.published.in_charge_s = int(self.now_s())
         self.system.env.published.in_charge = True
-        log.info("in charge", term=state.term, index=state.index)
+        log.info("this controller is now the active leader", term=state.term, index=state.index)
         self._tell_host(state)
         for owner in (NODE_MANAGER, JOB_MANAGER, SCHEDULER):
             self.cast(owner, m.TookCharge())
@@ -217,7 +219,7 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _give_up_charge(self, state: State) -> None:
         if state.in_charge:
-            log.warning("no longer in charge", term=state.leading_term, index=state.index)
+            log.warning("this controller is no longer the active leader", term=state.leading_term, index=state.index)
         state.in_charge = self.system.env.published.in_charge = False
         self._tell_host(state)
 
@@ -256,7 +258,7 @@ class StateManager(GenServer[ControllerEnvironment]):
             case m.Refused(m.Proposal(reply_to=reply_to), reason, detail):
                 state.refused += 1
                 if reason not in LEADERSHIP:  # else whoever leads next is asked again
-                    log.error("command refused", reason=reason.value, detail=detail)
+                    log.error("cannot commit a change to the Raft log", reason=reason.value, detail=detail)
                 if reply_to is not None:
                     self.reply(reply_to, m.Unavailable(reason, detail))
             case _:
@@ -291,13 +293,18 @@ class StateManager(GenServer[ControllerEnvironment]):
             if entry.index <= state.began_index:
                 continue
             if entry.index != state.index + 1:
-                raise MissingEntries(f"expected entry {state.index + 1}, got {entry.index}")
+                raise MissingEntries(f"expected Raft log entry {state.index + 1}, got {entry.index}")
             state.index, state.term = entry.index, entry.term
             if entry.kind is EntryKind.CONFIGURATION:
                 state.configuration = Configuration.decode(entry.payload)
             if entry.kind is EntryKind.MACHINE_VERSION:
                 before, cluster = cluster.machine_version, self._switched(cluster, entry)
-                log.info("state machine switched", before=before, now=cluster.machine_version, index=entry.index)
+                log.info(
+                    "cluster switched to a new state machine version",
+                    before=before,
+                    now=cluster.machine_version,
+                    index=entry.index,
+                )
                 if state.in_charge:  # what nodes have told, their GPUs for one, was not all kept
                     effects.extend(AskAgain(name, 1) for name, node in cluster.nodes.items() if node.facts)
             if entry.kind is not EntryKind.COMMAND:
@@ -329,13 +336,15 @@ class StateManager(GenServer[ControllerEnvironment]):
             return
         newest = self.system.env.store.snapshots.newest().snapshot
         if newest is None or newest.index < restored.index:
-            raise MissingEntries(f"expected the snapshot of {restored.index}, got {newest and newest.index}")
+            raise MissingEntries(
+                f"expected a snapshot at Raft log index {restored.index}, got {newest and newest.index}"
+            )
         state.cluster = self._known(lambda: snapshot.load(newest.content))
         state.index, state.term, state.snapshot_index = newest.index, newest.term, newest.index
         state.configuration = newest.configuration or restored.configuration
         self._report_from(state)
         self._publish(state)
-        log.info("state taken over from a snapshot", index=state.index, jobs=len(state.cluster.jobs))
+        log.info("cluster state loaded from the leader's snapshot", index=state.index, jobs=len(state.cluster.jobs))
         self._bring_blobs()
         self._follow_configuration(state)
 
@@ -343,7 +352,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         """A snapshot of another member says what scripts there are, and does not hold them."""
         exchange = self.system.env.blob_exchange
         if exchange is not None:
-            self.system.beside(exchange.bring, "brings scripts from other controllers")
+            self.system.beside(exchange.bring, "fetches job scripts from other controllers")
 
     def _carry_out(self, effects: list[Effect]) -> None:
         """Hand each effect to its owner."""
@@ -358,7 +367,11 @@ class StateManager(GenServer[ControllerEnvironment]):
                 case JobEnded() | ProgramsChanged():
                     for_jobs.append(effect)
                 case RuleFailed(command, traceback):
-                    log.error("rule failed", command=command, traceback=traceback)
+                    log.error(
+                        "unexpected error while applying a command to the cluster state",
+                        command=command,
+                        traceback=traceback,
+                    )
                 case _:
                     for_nodes.append(effect)
         if for_nodes:
@@ -396,12 +409,12 @@ class StateManager(GenServer[ControllerEnvironment]):
         error, lost, began_s = None, None, self.monotonic_s()
         try:
             if self.system.env.published.log_writer is None:
-                raise StorageError("the log is being opened anew")
+                raise StorageError("the Raft log is being reopened")
             write_snapshot(self.system.env, applied)
         except (StorageError, OSError) as problem:
             error, lost = str(problem), problem if isinstance(problem, BlobsLost) else None
         except Exception as problem:
-            log.exception("a bug in taking snapshots")
+            log.exception("unexpected error while taking a snapshot")
             error = in_words(problem)
         took_s = self.monotonic_s() - began_s
         self.system.info(self.pid, m.SnapshotTaken(applied.index, applied.term, error, took_s, lost))

@@ -41,6 +41,8 @@ from tests.slurm.sandbox import MUNGE_KEY
 THREADS = {1: 300, 8: 1_500, 64: 1_500}
 """Clients at once -> submissions of a measurement."""
 MANY_JOBS = 100_000
+# A benchmark can run an older commit, which logs the second text, or only the third in release 0.1.0.
+_ACCEPTS_CLIENTS = ("accepting client requests", "clients are served", "FLURM serves")
 _STORE_JOBS = """
 import sys
 from pathlib import Path
@@ -190,9 +192,7 @@ class Members(Side):
 
     def _await_answer(self) -> None:
         """Wait until clients are answered. One that comes too early sleeps a second, so none is asked before."""
-        self.await_that(
-            "all controllers to accept clients", lambda: self._all_say("clients are served", "FLURM serves")
-        )  # 0.1.0: the latter
+        self.await_that("all controllers to accept clients", lambda: self._all_say(*_ACCEPTS_CLIENTS))
         self.await_that("all controllers to answer scontrol ping", self._all_up)
 
     def _all_say(self, *one_of: str) -> bool:

@@ -62,7 +62,7 @@ HTTP_TIMEOUT_S = 60.0
 SERVICE_S = 3.0
 """So long it may take to hear who leads, and to get what was committed meanwhile."""
 SERVICE_POLL_S = 0.01
-GAVE_UP = "the root supervisor gave up"
+GAVE_UP = "the root supervisor exited after too many process crashes"
 
 log = structlog.get_logger(__name__)
 
@@ -189,7 +189,7 @@ class Application:
         try:
             self.system.call("flurm_prometheus_exporter", "status", HTTP_TIMEOUT_S)
         except CallTimeout:
-            log.warning("http is not served yet", waited_s=HTTP_TIMEOUT_S)
+            log.warning("HTTP server is not ready yet; continuing startup", waited_s=HTTP_TIMEOUT_S)
 
     def _furnished(
         self, system: ControllerSystem, authority: Authority, reading: configure.Reading
@@ -254,9 +254,10 @@ class Application:
         own, voters = self.config.member_name, self.system.env.published.members.voters
         if self.peering is None and voters and voters != (own,):
             raise StartFailed(
-                f"this is {own}, alone, and its state is of a cluster of {', '.join(sorted(voters))}. Give it back the "
-                "name, `controllers` and certificate that it had; or, to go on alone as it is and with no other "
-                "controller running, `flurm backup create FILE` and `flurm backup restore --force FILE`"
+                f"{own} is configured as a single controller, but its state belongs to a cluster of "
+                f"{', '.join(sorted(voters))}. Restore its previous name, `controllers` setting and certificate. To "
+                "continue with this controller alone, stop all others, then run `flurm backup create FILE` and "
+                "`flurm backup restore --force FILE`"
             )
 
     def _configure_live(self, reading: configure.Reading) -> Reply:
@@ -271,15 +272,18 @@ class Application:
         while not self.listener.is_open and time.monotonic() < deadline_s and published.has_vote(member):
             if self._stop.wait(SERVICE_POLL_S):
                 break
-        return "" if self.listener.is_open else published.waits_for(member) or "the end of the log"
+        return "" if self.listener.is_open else published.waits_for(member) or "the latest Raft log entries"
 
     def wait(self) -> str:
         """Wait until somebody stops the controller; returns who or why."""
-        take_name("waits for the end")
+        take_name("waits for a shutdown request")
         while not self._stop.wait(1.0):
             time.tzset()  # a laptop's zone changes, and Python would keep that of its start
             if self.store is not None and self.store.is_deleted:
-                self.fail(f"{self.store.directory} was deleted: nothing that this controller stores would be kept")
+                self.fail(
+                    f"state directory {self.store.directory} was deleted, so this controller can no longer store "
+                    "changes"
+                )
             if self.system is not None and self.system.whereis("flurm_sup") is None:
                 self._stop_reason = GAVE_UP
                 return self._stop_reason

@@ -34,7 +34,9 @@ def write(config: Config) -> None:
     try:
         write_atomically(path, [text.encode()], 0o644, sync_name=False)
     except StorageError as error:
-        log.warning("clients are not told how to reach this cluster", path=str(path), reason=str(error))
+        log.warning(
+            "cannot write the slurm.conf that local clients use to find this cluster", path=str(path), reason=str(error)
+        )
 
 
 def is_found(config: Config) -> bool:
@@ -53,7 +55,11 @@ def link(config: Config) -> None:
         place.unlink(missing_ok=True)
         place.symlink_to(Path(config.state_dir) / CLIENT_CONF)
     except OSError as error:
-        log.warning("Slurm's commands do not find this cluster by themselves", path=SENT_FILE, reason=str(error))
+        log.warning(
+            "cannot link slurm.conf to its default location; Slurm's commands will need SLURM_CONF",
+            path=SENT_FILE,
+            reason=str(error),
+        )
 
 
 def unlink(config: Config) -> None:

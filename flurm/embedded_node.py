@@ -55,14 +55,14 @@ class EmbeddedNode:
                 start_new_session=True,
             )
         limit_files_of(process.pid, self._files)
-        helper("starts the embedded node again", lambda: self._watch(process)).start()
+        helper("restarts the embedded node daemon if it fails", lambda: self._watch(process)).start()
         return process
 
     def _watch(self, process: subprocess.Popen[bytes]) -> None:
         """Start it again when it ends without being told to."""
         status = process.wait()
         if not self._stopped.wait(AGAIN_S) and status != 0:
-            log.warning("embedded node ended, starting it again", status=status)
+            log.warning("embedded node daemon exited; restarting it", status=status)
             self._process = self._start()
 
     def reopen_log(self) -> None:
@@ -102,7 +102,11 @@ def _log_in(directory: Path) -> Iterator[int | None]:
         os.close(trusted_paths.make_directory(directory))
         handle = trusted_paths.open_log(directory / daemon.LOG)
     except OSError as error:
-        log.warning("the embedded node logs with the controller", log=str(directory / daemon.LOG), reason=str(error))
+        log.warning(
+            "cannot open the embedded node daemon's log file; using the controller's log",
+            log=str(directory / daemon.LOG),
+            reason=str(error),
+        )
     try:
         yield handle
     finally:

@@ -27,4 +27,7 @@ def lacking(what: str, extra: str) -> str:
     """That `what` needs an extra, with a line for the shell that installs it. Environments of uv have no pip."""
     python = shlex.quote(sys.executable)
     installer = f"{python} -m pip install" if find_spec("pip") else f"uv pip install --python {python}"
-    return f"{what} needs FLURM's extra {extra}: {installer} {shlex.quote(EXTRAS[extra])}"
+    return (
+        f"{what} needs FLURM's optional '{extra}' dependencies; install them with: {installer} "
+        f"{shlex.quote(EXTRAS[extra])}"
+    )

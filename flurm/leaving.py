@@ -27,12 +27,14 @@ def leave(config: Config, members: Members, listener: Listener) -> None:
     try:
         _leave(config, members, listener)
     except Exception:
-        log.exception("not left in order")
+        log.exception("graceful shutdown failed")
 
 
 def _leave(config: Config, members: Members, listener: Listener) -> None:
     successor = members.hand_over(config.raft_election_timeout[1] / 1000 + MARGIN_S)
     if successor is not None:
-        log.info("leadership handed over", to=successor)
+        log.info("leadership transferred before shutdown", to=successor)
     if not listener.leave(ANSWERS_S):
-        log.warning("clients left without an answer", waited_s=ANSWERS_S, incomplete=listener.waiting())
+        log.warning(
+            "shutting down with client requests still unanswered", waited_s=ANSWERS_S, incomplete=listener.waiting()
+        )

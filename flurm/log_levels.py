@@ -39,7 +39,7 @@ class Levels:
             number_of(level)
         if module is None:
             if level is None:
-                raise ValueError("the level of everything can be changed, not taken away")
+                raise ValueError("the global log level can be changed but not unset")
             self.level = level
         elif level is None:
             self.modules.pop(module, None)
@@ -65,7 +65,7 @@ class Levels:
 def number_of(level: str) -> int:
     """The logging module's number of a level's name. Raises ValueError that names the levels."""
     if level not in NAMES:
-        raise ValueError(f"{level!r} is no log level; there are {', '.join(NAMES)}")
+        raise ValueError(f"unknown log level {level!r}; expected one of {', '.join(NAMES)}")
     number: int = getattr(logging, level.upper())
     return number
 

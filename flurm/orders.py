@@ -42,7 +42,7 @@ def carry_out(order: Order, system: ControllerSystem) -> Reply:
         case TakeOver():
             return _take_over(system)
         case Shutdown():
-            system.beside(lambda: _shut_down(order, system), "ends the controller")
+            system.beside(lambda: _shut_down(order, system), "shuts down the controller")
         case SetLogLevel(level, number):
             LEVELS.set(level)
             _show("SlurmctldDebug", str(min(number, LOUDEST)), system)
@@ -53,7 +53,7 @@ def carry_out(order: Order, system: ControllerSystem) -> Reply:
             _show(key, text, system)
         case Notify(job_id, text):  # beside it: connection handlers do not talk to the node manager
             carry = m.Carry((NotifyJob(job_id, text),))
-            system.beside(lambda: system.cast(NODE_MANAGER, carry), "passes a text on to a job")
+            system.beside(lambda: system.cast(NODE_MANAGER, carry), "delivers an `scontrol notify` message to a job")
     return Done()
 
 
@@ -63,7 +63,7 @@ def _take_over(system: ControllerSystem) -> Reply:
     try:
         Members(system).take_over()
     except members.Refused as error:
-        log.error("takeover failed", reason=str(error))
+        log.error("leadership takeover failed", reason=str(error))
         return Rejected(Refusal.INTERNAL, str(error))
     return Done()
 

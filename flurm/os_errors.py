@@ -28,7 +28,7 @@ def in_words(error: BaseException) -> str:
     if isinstance(error, OSError) and (said := told(error)):
         return said
     if isinstance(error, KeyError) and error.args:
-        return f"there is no {error}"
+        return f"{error} was not found"
     if isinstance(error, SystemExit):
-        return f"exit with {error.code or 0}"
+        return f"exited with status {error.code or 0}"
     return str(error) or " ".join(re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+", type(error).__name__)).lower()

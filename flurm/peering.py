@@ -100,7 +100,7 @@ class Peering:
         others = Introductions(self.peers, published, lambda told: system.cast(CONSENSUS, told))
         watchers = Lateness(published), gate, others, OddKey(system), ClockWatch(system), Founding(system, self.peers)
         gate.look()
-        helper("looks whether clients are served", lambda: self._watch(watchers)).start()
+        helper("monitors whether this controller is ready for clients", lambda: self._watch(watchers)).start()
 
     def _watch(self, watchers: tuple[Lateness, Gate, Introductions, OddKey, ClockWatch, Founding]) -> None:
         while not self._closed.wait(WATCH_S if self._listener.is_open else OPEN_S):
@@ -153,5 +153,5 @@ class Peering:
             case fleet.CALL:
                 Fleet(self._system).serve(payload, answer)
             case _:
-                log.warning("a controller asks for something unknown", peer=sender, kind=kind)
-                answer.fail(f"this controller knows no requests of kind {kind}: is it of an older release?")
+                log.warning("received an unknown request type from another controller", peer=sender, kind=kind)
+                answer.fail(f"this controller does not support requests of kind {kind}; it may run an older release")

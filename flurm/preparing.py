@@ -47,13 +47,17 @@ def make_directories(config: Config) -> None:
     """The directories that the controller writes to. Raises StartFailed."""
     for directory in (config.state_dir, config.log_dir, config.spool_dir):
         if any("\udc80" <= each <= "\udcff" for each in directory):
-            raise StartFailed(f"{directory}: expected a name in UTF-8; name another directory in flurm.toml")
+            raise StartFailed(f"{directory}: the path is not valid UTF-8; set a different directory in flurm.toml")
         try:
             Path(directory).mkdir(parents=True, exist_ok=True, mode=0o755)
         except FileExistsError as error:
-            raise StartFailed(f"{directory} is a file, and a directory is needed there; name another") from error
+            raise StartFailed(
+                f"{directory} is a file, not a directory; remove it or configure a different path"
+            ) from error
         except OSError as error:
-            raise StartFailed(f"cannot create {directory}: {error.strerror}; make it, or name another") from error
+            raise StartFailed(
+                f"cannot create {directory}: {error.strerror}; create the directory or configure a different path"
+            ) from error
 
 
 def read(config: Config) -> configure.Reading:
@@ -76,7 +80,10 @@ def keys_of(config: Config, ids: tuple[int, int] | None) -> tuple[Authority, byt
 def _join_key_of(config: Config) -> bytes:
     """What nodes that show a token are given. Raises StartFailed, ConfigError."""
     if config.auth_type != "munge":
-        raise StartFailed(f"join_port: tokens give nodes the MUNGE key, and auth_type is {config.auth_type}")
+        raise StartFailed(
+            "join_port requires auth_type munge, because joining nodes receive the MUNGE key, but auth_type is "
+            f"{config.auth_type}"
+        )
     return read_key(munge_key_path(config), "munge_key")
 
 
@@ -103,7 +110,7 @@ def site_plugins(config: Config) -> dict[str, str]:
     for name in (each for each in config.scheduler_plugins if each not in known):
         nearest = difflib.get_close_matches(name, known, 1)
         hint = f"; did you mean {nearest[0]}?" if nearest else ""
-        raise StartFailed(f"scheduler_plugin = {name}: known are {', '.join(known)}{hint}")
+        raise StartFailed(f"scheduler_plugin = {name}: unknown plugin; expected one of {', '.join(known)}{hint}")
     return found
 
 
@@ -121,7 +128,7 @@ def runtime() -> Dispatcher[ControllerEnvironment]:
 def listen(config: Config, turns: Turns) -> Reception:
     """Where clients connect, once it is opened. Raises StartFailed."""
     if are_too_few():
-        raise StartFailed(f"a process may have fewer than {FEWEST} files open here; raise `ulimit -Hn`")
+        raise StartFailed(f"the open file limit is below the required minimum of {FEWEST}; raise `ulimit -Hn`")
     try:
         return Reception(
             turns,
@@ -143,7 +150,7 @@ def listen(config: Config, turns: Turns) -> Reception:
         if error.errno == errno.EADDRINUSE:
             advice = "is another controller running? Set slurmctld_port to a free port, or stop the other one"
         elif error.errno == errno.EACCES:
-            advice = "set slurmctld_port to a port that this user may have"
+            advice = "set slurmctld_port to an unprivileged port (1024 or higher)"
         raise StartFailed(f"cannot listen on {where}: {error.strerror or error}; {advice}") from error
 
 
@@ -156,7 +163,7 @@ def check_certificates(config: Config) -> None:
 def peering_of(config: Config, listener: Listener) -> Peering | None:
     """The other controllers; None where there are none. Raises StartFailed, ConfigError."""
     if len(config.controllers) > 1 and not IS_LINUX:
-        raise StartFailed("several controllers need Linux; on this system name one alone in `controllers`")
+        raise StartFailed("running several controllers requires Linux; on this system, list only one in `controllers`")
     files = files_of(config)
     try:
         return Peering(config, files, listener) if files is not None else None
@@ -164,7 +171,7 @@ def peering_of(config: Config, listener: Listener) -> Peering | None:
         raise StartFailed(str(error)) from error
     except OSError as error:
         where = config.members()[config.member_name]
-        reason = f"{error.strerror or error}; end the program that has the port, or name another raft_port"
+        reason = f"{error.strerror or error}; stop the program that uses the port, or set a different raft_port"
         raise StartFailed(f"cannot listen for the other controllers on {where}: {reason}") from error
 
 
@@ -186,4 +193,4 @@ def join_door_of(config: Config, system: ControllerSystem, key: bytes) -> JoinDo
     except (CertificateError, OSError) as error:
         where = f"{config.slurmctld_host}:{config.join_port}"
         reason = getattr(error, "strerror", None) or error
-        raise StartFailed(f"cannot let nodes join on {where} (join_port): {reason}") from error
+        raise StartFailed(f"cannot listen for joining nodes on {where} (join_port): {reason}") from error

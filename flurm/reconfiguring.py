@@ -54,7 +54,7 @@ class Reconfiguring:
         if not self._system.env.published.in_charge:
             reply = Configurations(self._system.env).reconfigure_cluster()
             if isinstance(reply, Rejected):
-                log.error("reconfigure refused", reason=reply.text)
+                log.error("reconfigure failed; keeping the previous configuration", reason=reply.text)
             return reply
         with self._running:
             try:
@@ -63,10 +63,10 @@ class Reconfiguring:
                 check_companions(reading.config, {e.name for e in nodes if e.facts and e.facts.is_flurm})
                 reply = self._apply(reading)
             except Exception as error:
-                log.error("reconfigure refused", reason=str(error))
+                log.error("reconfigure failed; keeping the previous configuration", reason=str(error))
                 return Rejected(Refusal.INTERNAL, str(error))
             self._adopt(reading)
-            self._system.beside(self._tell_nodes, "tells nodes of the new configuration")
+            self._system.beside(self._tell_nodes, "notifies nodes of the new configuration")
             return reply
 
     def _tell_nodes(self) -> None:
@@ -88,19 +88,25 @@ class Reconfiguring:
                 reading = self._read()
             except Exception as error:
                 published.has_other_files = True
-                log.error("configuration of the cluster not followed: own files are refused", reason=str(error))
+                log.error(
+                    "cannot apply the cluster's new configuration: the local configuration files are invalid",
+                    reason=str(error),
+                )
                 return
             published.has_other_files = before is not None and reading.fingerprint != before.fingerprint
             source = reading.config.slurm_conf or reading.config.source or "defaults"
             if is_stale(reading, cluster):
                 log.error(
-                    "configuration of the cluster not followed: own files say something else; make them what the "
-                    "others have, then reconfigure again",
+                    "cannot apply the cluster's new configuration: the local configuration files differ; copy the "
+                    "current files from the leader, then run `scontrol reconfigure`",
                     source=source,
                 )
                 return
             if configure.is_same(reading.fingerprint, cluster.fingerprint) is False:
-                log.warning("own files are newer than the configuration of the cluster: reconfigure", source=source)
+                log.warning(
+                    "local configuration files are newer than the cluster's configuration; run `scontrol reconfigure`",
+                    source=source,
+                )
                 return
             self._adopt(reading)
             self._tell_processes()
@@ -121,7 +127,12 @@ class Reconfiguring:
         before = env.config
         for change in validate_for_reconfigure(before, reading.config):
             if change.needs_restart:
-                log.warning("takes a restart of this controller", key=change.key, now=change.old, then=change.new)
+                log.warning(
+                    "restart the controller to apply the changed setting",
+                    key=change.key,
+                    now=change.old,
+                    then=change.new,
+                )
         if env.reading is None or reading.config.log_level != env.reading.config.log_level or env.log_level_set:
             LEVELS.set(reading.config.log_level)
         env.log_level_set = env.published.has_other_files = False
@@ -129,5 +140,5 @@ class Reconfiguring:
         users.keep_groups_for(env.config.group_update_time)
         client_conf.write(env.config)
         for warning in reading.config.warnings:
-            log.warning("configuration", oddity=warning)
+            log.warning("configuration warning", oddity=warning)
         log.info("reconfigured", source=reading.config.slurm_conf or reading.config.source or "defaults")

@@ -51,7 +51,9 @@ class Bookkeeper(GenServer[AccountingEnvironment]):
             return NoReply(message)
         if message == LOOK and keeper is not None:
             failures = self.system.env.failures
-            self.system.beside(lambda: self.system.info(self.pid, _work(keeper, state, failures)), "keeps the books")
+            self.system.beside(
+                lambda: self.system.info(self.pid, _work(keeper, state, failures)), "writes accounting records"
+            )
         return NoReply(state)
 
     def _tell(self, failure: str | None, before: str | None) -> None:
@@ -69,11 +71,14 @@ class Bookkeeper(GenServer[AccountingEnvironment]):
 
 def _work(keeper: Keeper, before: Worked, failures: Failures) -> Worked:
     try:
-        with keeper.at_work, failures.watching("accounting", "its database or daemon", lambda: keeper.books.long_work):
+        with (
+            keeper.at_work,
+            failures.watching("accounting", "the accounting database or daemon", lambda: keeper.books.long_work),
+        ):
             return Worked(keeper.go_on())
     except Away as error:
         return Worked(failure=str(error))
     except Exception as error:
         if in_words(error) != before.failure:
-            log.exception("a bug in keeping the books")
+            log.exception("unexpected error in the accounting writer")
         return Worked(failure=in_words(error))

@@ -49,7 +49,9 @@ def _post(place: str, body: object, kind: str) -> None:
     url, headers = urlsplit(place if "://" in place else f"http://{place}"), {"Content-Type": kind}
     who, _, where = url.netloc.rpartition("@")
     if url.scheme not in ("http", "https") or not where:
-        raise ValueError("JobCompLoc has to be a URL: of an index, or of a topic at Kafka's REST proxy")
+        raise ValueError(
+            "JobCompLoc must be the HTTP or HTTPS URL of an Elasticsearch index or of a Kafka REST proxy topic"
+        )
     if who:
         headers["Authorization"] = f"Basic {base64.b64encode(unquote(who).encode()).decode()}"
     request = urllib.request.Request(url._replace(netloc=where).geturl(), json.dumps(body).encode(), headers)  # noqa: S310
@@ -87,11 +89,15 @@ class Completions:
         facts = completion.facts_of(cluster, cluster.jobs[job_id])
         with self._guard:
             if len(self._waiting) >= MOST_WAITING:
-                log.error("a job's completion is not told", job=job_id, reason=f"{MOST_WAITING} others wait")
+                log.error(
+                    "job completion record dropped; it was not written to JobCompLoc",
+                    job=job_id,
+                    reason=f"the queue is full ({MOST_WAITING} records)",
+                )
                 return
             self._waiting.append(facts)
             if len(self._waiting) == 1:
-                helper("tells of jobs that have ended", self._work).start()
+                helper("writes job completion records", self._work).start()
 
     def _work(self) -> None:
         while True:
@@ -105,7 +111,11 @@ class Completions:
     def _is_done_with(self, facts: Facts) -> bool:
         config = self._config()
         if config.job_comp_type not in _WAYS:
-            log.warning("a job's completion is not told", job=facts["jobid"], reason="JobCompType was changed")
+            log.warning(
+                "job completion record dropped; it was not written to JobCompLoc",
+                job=facts["jobid"],
+                reason="JobCompType was changed",
+            )
             return True
         try:
             with self._failures.watching("job completion", "JobCompLoc"):
@@ -114,5 +124,7 @@ class Completions:
             self._failures.tell("job completion", str(error))
             if isinstance(error, OSError | http.client.HTTPException):
                 return False
-            log.error("a job's completion is not told", job=facts["jobid"], reason=str(error))
+            log.error(
+                "job completion record dropped; it was not written to JobCompLoc", job=facts["jobid"], reason=str(error)
+            )
         return True

@@ -130,7 +130,7 @@ class Courier(Embedded):
                 connection.ask(Dbd.DBD_MODIFY_CLUSTERS, wire.DbdModifyClusters(which, change))
                 connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
         except (Unreachable, TurnedDown) as error:
-            raise Away(f"the accounting daemon: {error}") from error
+            raise Away(f"request to the accounting daemon failed: {error}") from error
 
     def backlog(self) -> int:
         return self._to_send.backlog
@@ -147,7 +147,7 @@ class Courier(Embedded):
             return self._deliver()
         except (Unreachable, TurnedDown, OSError, StorageError) as error:
             self._hang_up()
-            raise Away(f"the accounting daemon: {error}") from error
+            raise Away(f"request to the accounting daemon failed: {error}") from error
 
     def _deliver(self) -> bool:
         cluster = self._env.published.cluster
@@ -208,7 +208,12 @@ class Courier(Embedded):
         try:
             return msgspec.msgpack.decode(zlib.decompress(file.read_bytes()), type=_Restore)
         except (zlib.error, msgspec.DecodeError) as error:
-            log.error("the note of a restore is damaged: what that undid ends now", file=str(file), reason=str(error))
+            log.error(
+                "backup restore marker is corrupt; accounting uses the current time as the end of "
+                "the jobs that the restore removed",
+                file=str(file),
+                reason=str(error),
+            )
             return self._write_restore(int(time.time()), self._to_send.close())
 
     def _has_told_of_restore(self) -> bool:
@@ -222,7 +227,9 @@ class Courier(Embedded):
         if restore.reported_index == self._env.published.cluster.reported_index:
             self._tell_of_restore(self._connection, restore)
         else:
-            log.warning("the accounting daemon is not told of the restore: it has heard of later times")
+            log.warning(
+                "backup restore not reported to the accounting daemon, which already has records from after the restore"
+            )
             self._forget_upto(restore.last_before, lambda told: None)
         file.unlink()
         sync_directory(file.parent)
@@ -235,10 +242,10 @@ class Courier(Embedded):
         except TurnedDown as answer:
             if answer.number == Errno.ESLURM_DB_CONNECTION:
                 raise
-            log.error("the accounting daemon is not told of the restore", reason=str(answer))
+            log.error("cannot report the backup restore to the accounting daemon", reason=str(answer))
             return  # else nothing would ever be reported again
         self._send(connection, told)
-        log.info("the accounting daemon is told what the restore has undone", reports=len(told))
+        log.info("sent the accounting daemon corrections for the backup restore", reports=len(told))
 
     def _forget_upto(self, last: int, send: Callable[[list[Report]], None]) -> None:
         """Stretches of the replaced log, whose entries have numbers that mean nothing in this one."""
@@ -264,7 +271,9 @@ class Courier(Embedded):
         with contextlib.suppress(TurnedDown):
             missing = unknown_runs(connection.ask, self.own_cluster, reported)
         if told := [*census_of_jobs(cluster, missing, now_s)]:
-            log.warning("the accounting daemon lacks running jobs, and is told of them again", jobs=len(missing))
+            log.warning(
+                "running jobs are missing from the accounting daemon; resending their records", jobs=len(missing)
+            )
             told += texts_of(cluster, missing, self._env.store.blobs.get)
         self._send(connection, [(Dbd.DBD_CLUSTER_TRES, resources(cluster, now_s)), *told])
         self._registered = None
@@ -322,7 +331,7 @@ class Courier(Embedded):
             with contextlib.suppress(TurnedDown):  # as when it does not know the cluster
                 jobs = self._env.published.cluster.jobs.values()
                 self._inherited |= record_numbers(connection.ask, self.own_cluster, jobs)
-        log.info("registered for accounting", release=connection.version.name)
+        log.info("registered with the accounting daemon", release=connection.version.name)
 
     def _have_siblings_told(self, connection: Connection) -> None:
         """An older slurmdbd tells them of no registration, but of any change of features: so of one that is none."""
@@ -395,7 +404,9 @@ def _hand_over(connection: Connection, rest: list[Message]) -> list[int]:
         for sent, answer in zip(rest, answers or [wire.PersistReply(rc=Errno.ESLURM_DB_CONNECTION)], strict=False):
             code = answer.return_code if isinstance(answer, wire.DbdIdRc) else answer.rc
             if code and code not in _NEWS:
-                raise TurnedDown(code, f"{type(sent.record).__name__} is refused: {TurnedDown(code)}")
+                raise TurnedDown(
+                    code, f"accounting record {type(sent.record).__name__} was rejected: {TurnedDown(code)}"
+                )
             if code and isinstance(sent.record, wire.DbdClusterTres):
                 news.append(sent.record.event_time)
         del rest[: len(answers)]
@@ -409,7 +420,12 @@ def _fits(message: Message, version: int) -> bool:
         pack_messages([message], version)
     except EncodeError as error:
         job_id = getattr(message.record, "job_id", None)
-        log.error("a report is left out", kind=type(message.record).__name__, job=job_id, reason=str(error))
+        log.error(
+            "accounting record cannot be encoded; dropping it",
+            kind=type(message.record).__name__,
+            job=job_id,
+            reason=str(error),
+        )
         return False
     return True
 

@@ -141,7 +141,9 @@ class Daemon(Keeper):
     def register(self, site: Site, desk: Any) -> Site:
         if (rival := self._rival_of(site)) is not None:
             desk.is_over = True
-            log.error(text := f"Cluster {site.name} has another controller already, at {rival.host}:{rival.port}")
+            log.error(
+                text := f"Cluster {site.name} already has another controller registered at {rival.host}:{rival.port}"
+            )
             raise TurnedDown(Errno.ESLURM_INVALID_CLUSTER_NAME, text)
         self._controllers.pop(site.name, None)
         try:
@@ -188,13 +190,13 @@ class Daemon(Keeper):
         try:
             read = self._read_config()
         except ConfigError as error:
-            log.error("the configuration stays as it was", reason=str(error))
+            log.error("flurmdbd cannot reload its configuration; keeping the previous one", reason=str(error))
             raise TurnedDown(Errno.SLURM_ERROR, str(error)) from error
         self._config = in_force(self._config, read)
         for warning in read.warnings:
             log.warning(warning)
         if read.accounting_url != self.books.url:
-            log.warning("another database, user or password counts only after a restart")
+            log.warning("restart flurmdbd to apply the changed database, user or password")
 
     def shut_down(self) -> None:
         self.stopping.set()

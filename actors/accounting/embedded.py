@@ -117,7 +117,7 @@ class Embedded(Keeper):
                 self._env.peers.call(member, SPEND, opening, TRY_S)
 
         for member in self._others():
-            helper("spends a credential", partial(tell, member)).start()
+            helper("reports a used credential to another controller to prevent replay", partial(tell, member)).start()
 
     def _spend(self, opening: bytes) -> bytes:
         with contextlib.suppress(CredentialError, DecodeError):
@@ -135,10 +135,12 @@ class Embedded(Keeper):
         maintain = super()._maintain_store
 
         def work() -> bool:
-            with self._env.failures.watching("accounting history", "its database", lambda: self.books.long_work):
+            with self._env.failures.watching(
+                "accounting history", "the accounting database", lambda: self.books.long_work
+            ):
                 return maintain()
 
-        running = self._maintenance = self._maintenance or begun("writes the history", work)
+        running = self._maintenance = self._maintenance or begun("writes the accounting history", work)
         if wait([running], MAINTENANCE_WAIT_S).done:
             self._maintenance = None
             return running.result()
@@ -153,9 +155,9 @@ class Embedded(Keeper):
     def repair_history(self) -> None:
         """Start replacing the local SQLite store with a copy of another controller's. Raises Away or StorageError."""
         if not self.has_copies:
-            raise Away("no other controller keeps a copy of this history; restore it from a backup")
+            raise Away("no other controller keeps a copy of this accounting history; restore it from a backup")
         if not any(map(self._recovery.has_complete_copy, self._others())):
-            raise Away("no other controller with a healthy history is reachable; nothing was changed")
+            raise Away("no other controller with a healthy accounting history is reachable; nothing was changed")
         self.books.request_rebuild()
 
     def _before_write(self) -> None:
@@ -192,7 +194,7 @@ class Embedded(Keeper):
         take_census(database, self.own_cluster, told, list(cluster.jobs), now_s)
 
     def _unsent(self, payload: bytes) -> bytes:
-        raise Away("this controller reports to no daemon")
+        raise Away("this controller does not use an external accounting daemon")
 
     def serve(self, kind: str, payload: bytes, answer: Answer) -> None:
         """Another controller asks; it is answered from a thread that may wait."""
@@ -218,4 +220,4 @@ class Embedded(Keeper):
                 log.exception("unexpected error in an accounting call from another controller", kind=kind)
                 answer.fail(in_words(error))
 
-        helper("keeps accounts for another controller", work).start()
+        helper("handles an accounting request from another controller", work).start()

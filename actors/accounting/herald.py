@@ -44,7 +44,7 @@ class Herald:
         with self._changed:
             self._newest = newest
             if newest is not self._known and not self._is_under_way and time.monotonic() >= self._next_s:
-                helper("tells a controller of changes", self._go).start()
+                helper("sends accounting updates to a controller", self._go).start()
                 self._is_under_way = True
 
     def wait(self, until_s: float) -> None:
@@ -81,8 +81,10 @@ class Herald:
             ).body  # fmt: skip
         except (rpc.Unreachable, ProtocolError) as error:
             if not self._pause_s:
-                log.warning("changes wait for a controller", cluster=site.name, reason=str(error))
+                log.warning(
+                    "cannot send accounting updates to a controller; will retry", cluster=site.name, reason=str(error)
+                )
             return False
         if answer != ReturnCode():
-            log.warning("a controller has refused changes", cluster=site.name, answer=repr(answer))
+            log.warning("controller rejected accounting updates", cluster=site.name, answer=repr(answer))
         return answer != ReturnCode(Errno.ESLURM_IN_STANDBY_MODE)

@@ -44,7 +44,11 @@ class Porter(GenServer[DaemonEnvironment]):
         if message == LOOK:
             if (arrival := env.listener.next(WAIT_S)) is not None:
                 env.listener.served(arrival)
-                with arrival.connection, env.failures.of("openings"), contextlib.suppress(OSError):
+                with (
+                    arrival.connection,
+                    env.failures.of("accepting accounting connections"),
+                    contextlib.suppress(OSError),
+                ):
                     admit(arrival, Form.ACCOUNTING, self.system)
             self.info(self.pid, LOOK)
         return NoReply(state)

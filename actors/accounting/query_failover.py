@@ -84,7 +84,7 @@ class QueryFailover:
         scratch = dataclasses.replace(draft, reports=[])
         local, error = None, None
         if self._books.is_responsive:
-            local = begun("queries the history", lambda: self._keeper.query_locally(name, argument, scratch))
+            local = begun("queries the accounting history", lambda: self._keeper.query_locally(name, argument, scratch))
             while not local.done() and self._books.is_responsive:
                 wait([local], POLL_S)
         needs_peer = local is None or not local.done() or isinstance(error := local.exception(), Away)
@@ -134,7 +134,7 @@ class QueryFailover:
             uids = [each.uid for each in self._running.values()]
             if len(uids) >= session.MOST or uids.count(request.uid) >= session.MOST_OF_ONE:
                 raise Away("too many forwarded accounting queries are running")
-            response = begun("queries the history for another controller", lambda: self._run(request))
+            response = begun("queries the accounting history for another controller", lambda: self._run(request))
             self._running[query_id] = _Running(request.uid, response, time.monotonic())
         return query_id
 
@@ -146,7 +146,7 @@ class QueryFailover:
         deadline_s = time.monotonic() + CATCH_UP_TIMEOUT_S
         while self._env.published.cluster_index < request.min_index:
             if time.monotonic() > deadline_s:
-                raise Away("this controller is behind")
+                raise Away("this controller has not applied the required Raft log entries yet")
             time.sleep(POLL_S)
         keeper, client = self._keeper, {field: getattr(request, field) for field in _CLIENT_FIELDS}
         draft = Draft(keeper.registry(), private=keeper.config.private_data, uid_of=users.uid_in_any_case, **client)

@@ -129,7 +129,7 @@ class Recovery:
                 return False
             page, mark = msgspec.msgpack.decode(reply, type=tuple[Page, Bookmark | None])
             load(database, page)
-        log.info("history copied", controller=member, after=after)
+        log.info("accounting history copied from another controller", controller=member, after=after)
         return True
 
     def serve_copy(self, payload: bytes) -> bytes:
@@ -138,7 +138,7 @@ class Recovery:
 
         upto, mark = msgspec.msgpack.decode(payload, type=tuple[int, Bookmark])
         if self._env.published.cluster_index < upto:
-            raise Away("this controller is behind")
+            raise Away("this controller has not applied the required Raft log entries yet")
         if self._books.has_gap:
             return b""
         if fault := self._books.fault:

@@ -64,7 +64,7 @@ def admit(arrival: Arrival, form: Form, system: SystemPort[Any]) -> None:
     try:
         desk, answer = _opened(server, arrival, system.env)
     except TurnedDown as refusal:
-        log.warning("connection refused", peer=arrival.peer[0], reason=str(refusal))
+        log.warning("accounting connection refused", peer=arrival.peer[0], reason=str(refusal))
         send_all(arrival.connection, [server.refuse(refusal.number, str(refusal))], WAIT_S)
         return
     send_all(arrival.connection, [answer], WAIT_S)
@@ -81,13 +81,15 @@ def _opened(server: PersistServer, arrival: Arrival, env: AccountingEnvironment)
             raise TurnedDown(Errno.SLURM_PROTOCOL_VERSION_ERROR)
         uid = env.authority.identify(opening.frame, time.time(), arrival.peer[0]).uid
     except DecodeError as error:
-        raise TurnedDown(errno.EINVAL, f"That opens no connection for accounting: {error}") from error
+        raise TurnedDown(errno.EINVAL, f"Invalid request to open an accounting connection: {error}") from error
     except AccessDenied as error:
         raise TurnedDown(Errno.ESLURM_ACCESS_DENIED) from error
     except CredentialError as error:
         raise TurnedDown(Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR) from error
     if env.accounts is None or server.form is not env.accounts.form:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "This controller keeps no accounts: see AccountingStorageType")
+        raise TurnedDown(
+            Errno.ESLURM_NOT_SUPPORTED, "This controller does not store accounting data; check AccountingStorageType"
+        )
     if uid in (0, slurm_user_id(env.accounts.config)):
         server.limit = MOST_OF_DAEMONS
     else:
@@ -104,7 +106,9 @@ def _check_room(keeper: Keeper, uid: int) -> None:
     if keeper.form is Form.CONTROLLER:
         raise TurnedDown(Errno.ESLURM_ACCESS_DENIED)
     if len(uids) >= MOST or uids.count(uid) >= MOST_OF_ONE:
-        raise TurnedDown(errno.EAGAIN, f"Too many connections: {uids.count(uid)} of {len(uids)} are yours")
+        raise TurnedDown(
+            errno.EAGAIN, f"Too many connections to accounting: {uids.count(uid)} of {len(uids)} are yours"
+        )
 
 
 class Session(GenServer[AccountingEnvironment]):
@@ -127,7 +131,7 @@ class Session(GenServer[AccountingEnvironment]):
         try:
             self._read(state)
         except (OSError, DecodeError) as error:
-            log.debug("client gone", peer=state.desk.peer, reason=str(error))
+            log.debug("accounting client disconnected", peer=state.desk.peer, reason=str(error))
             state.desk.is_over = True
         if state.desk.is_over or not self.system.is_alive(self.pid):
             self.terminate("normal", state)  # for one that was killed nobody else does
@@ -164,8 +168,8 @@ def _next_answer(state: Conversation) -> bytes | None:
     except (DecodeError, EncodeError, OSError, OverflowError, ValueError) as error:
         if state.server.state is not State.OPEN:
             raise
-        log.warning("request refused", uid=state.desk.uid, reason=repr(error))
-        return state.server.reply(errno.EINVAL, f"That cannot be answered: {error}")
+        log.warning("accounting request refused", uid=state.desk.uid, reason=repr(error))
+        return state.server.reply(errno.EINVAL, f"The accounting request cannot be processed: {error}")
 
 
 def _answer(request: Request, desk: Desk) -> tuple[int, Any]:

@@ -61,7 +61,7 @@ def welcome(arrival: Arrival, system: SystemPort[ControllerEnvironment]) -> None
         identity, sibling = _checked(opening, name, arrival.peer[0], env)
     except TurnedDown as refusal:
         if refusal.number != Errno.ESLURM_IN_STANDBY_MODE:
-            log.warning("sibling refused", peer=arrival.peer[0], reason=str(refusal))
+            log.warning("refused a connection from a federation sibling", peer=arrival.peer[0], reason=str(refusal))
         send_all(arrival.connection, [server.refuse(refusal.number, str(refusal), version=opening.version)], ANSWER_S)
         return
     assert opening.version is not None
@@ -84,10 +84,15 @@ def _checked(opening: Opening, name: str, address: str, env: ControllerEnvironme
         raise TurnedDown(Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR) from error
     cluster = env.published.cluster
     if not is_super_user(cluster, identity.uid):
-        raise TurnedDown(Errno.ESLURM_USER_ID_MISSING, f"uid {identity.uid} may not speak for a cluster")
+        raise TurnedDown(
+            Errno.ESLURM_USER_ID_MISSING,
+            f"uid {identity.uid} is not root or SlurmUser, so it cannot connect as a federation sibling",
+        )
     if not env.published.in_charge:
         raise TurnedDown(Errno.ESLURM_IN_STANDBY_MODE)
     sibling = cluster.federation.number_of(name) if cluster.federation else None
     if cluster.federation is None or sibling is None or sibling == cluster.federation.own:
-        raise TurnedDown(Errno.ESLURM_INVALID_CLUSTER_NAME, f"{name!r:.70} is no sibling of this cluster, or not yet")
+        raise TurnedDown(
+            Errno.ESLURM_INVALID_CLUSTER_NAME, f"cluster {name!r:.70} is not a known federation sibling of this cluster"
+        )
     return identity, sibling

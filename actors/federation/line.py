@@ -96,7 +96,9 @@ class Line(GenServer[ControllerEnvironment]):
             has_more = self._deliver(self._connected(state), state)
         except (Unreachable, TurnedDown, NotCommitted) as error:
             if not state.pause_s:
-                log.warning("letters wait for a sibling", sibling=state.name, reason=str(error))
+                log.warning(
+                    "cannot deliver messages to a federation sibling; will retry", sibling=state.name, reason=str(error)
+                )
             self._hang_up(state)
             state.visits = self._contact(state).visits
             state.pause_s = min(2 * state.pause_s or FIRST_PAUSE_S, LONGEST_PAUSE_S)
@@ -129,7 +131,7 @@ class Line(GenServer[ControllerEnvironment]):
         state.connection = self._connect([each for each in (registered, contact.came_from) if each], version)
         state.registered, state.visited_s, state.visits, contact.is_open = registered, self.monotonic_s(), -1, True
         state.refusals = 0
-        log.info("connected to a sibling", sibling=state.name, release=state.connection.version.name)
+        log.info("connected to a federation sibling", sibling=state.name, release=state.connection.version.name)
         return state.connection
 
     def _be_found(self, state: State) -> None:
@@ -141,7 +143,9 @@ class Line(GenServer[ControllerEnvironment]):
     def _connect(self, addresses: list[Address], version: int) -> Connection:
         env, config = self.system.env, self.system.env.config
         init = wire.PersistInit(0, lowered(config.cluster_name), PersistType.FED, config.slurmctld_port)
-        failure: Exception = Unreachable("its controller has not registered")
+        failure: Exception = Unreachable(
+            "the sibling cluster's controller has not registered with the accounting daemon"
+        )
         confirm(self)
         for address in dict.fromkeys(addresses):
             try:
@@ -190,7 +194,7 @@ class Line(GenServer[ControllerEnvironment]):
         written, size, answers = list[tuple[Letter, Item, wire.BufferItem]](), 0, []
         for letter in letters:
             upto = letter.number
-            with self.system.env.failures.of("letters for siblings"):
+            with self.system.env.failures.of("encoding messages for federation siblings"):
                 if (item := message_of(letter, state.sibling, context)) is not None:
                     written.append((letter, item, pack_item(item, connection.version)))
                     size += written[-1][2].buf_size
@@ -232,4 +236,4 @@ class Line(GenServer[ControllerEnvironment]):
 def _send_together(connection: Connection, items: list[wire.BufferItem]) -> None:
     answer = connection.ask(MessageType.REQUEST_CTLD_MULT_MSG, wire.BufList(items))
     if not isinstance(answer, wire.BufList):
-        raise Unreachable(f"it has answered {answer!r:.80}")
+        raise Unreachable(f"unexpected reply from the federation sibling: {answer!r:.80}")

@@ -101,7 +101,7 @@ class FederationManager(GenServer[ControllerEnvironment]):
         if message == LOOK:
             state.looks = False
             if self._wake_lines(state):
-                with self.system.env.failures.of("the federation's clock"):
+                with self.system.env.failures.of("periodic federation checks"):
                     self._look(self.system.env.published.cluster, state)
         return NoReply(state)
 
@@ -137,11 +137,11 @@ class FederationManager(GenServer[ControllerEnvironment]):
         if env.accounts is not None and not owes and not is_told:
             state.drained_s = self.monotonic_s()
             tell = partial(_tell_drained, env.accounts, leaves=cluster.federation.here.is_leaving)
-            self.system.beside(tell, "says that the cluster has drained")
+            self.system.beside(tell, "notifies the accounting daemon that the cluster has drained")
 
 
 def _tell_drained(keeper: Keeper, *, leaves: bool) -> None:
     try:
         keeper.has_drained(leaves=leaves)
     except Away as error:
-        log.warning("the cluster has drained, and cannot say so", reason=str(error))
+        log.warning("cannot notify the accounting daemon that this federated cluster has drained", reason=str(error))

@@ -72,7 +72,9 @@ class Visit(GenServer[ControllerEnvironment]):
         try:
             goes_on = self._read(state)
         except (OSError, DecodeError, NotCommitted) as error:
-            log.info("a sibling is hung up on", sibling=state.name, reason=str(error))
+            log.info(
+                "closing the connection from a federation sibling after an error", sibling=state.name, reason=str(error)
+            )
             goes_on = False
         if not goes_on or not self.system.is_alive(self.pid):
             self.terminate("normal", state)  # for one that was killed nobody else does
@@ -133,7 +135,7 @@ class Visit(GenServer[ControllerEnvironment]):
     def _taken(self, packed: wire.BufferItem, state: Visitor) -> Numbered | None:
         """None for what is left out. Raises NotCommitted where the job_submit plugins have no time for it now."""
         busy = None
-        with self.system.env.failures.of("messages of siblings"):
+        with self.system.env.failures.of("processing messages from federation siblings"):
             try:
                 return self._read_item(packed, state)
             except Overloaded as error:
@@ -146,13 +148,15 @@ class Visit(GenServer[ControllerEnvironment]):
         try:
             word = self._word(unpack_item(packed, state.server.version or 0), state)
         except DecodeError as error:
-            log.warning("a sibling's message is left out", sibling=state.name, reason=str(error))
+            log.warning(
+                "cannot decode a message from a federation sibling; ignoring it", sibling=state.name, reason=str(error)
+            )
             return None
         if word is None or not isinstance(offer := word[1], c.Offered):
             return word
         job = offer.job if len(packed.data) <= MOST_OF_A_JOB else Rejected(Refusal.PATHNAME_TOO_LONG)
         if isinstance(job, Rejected):
-            log.info("a sibling's job is declined", job=offer.job_id, reason=job.text or job.code.value)
+            log.info("rejected a job from a federation sibling", job=offer.job_id, reason=job.text or job.code.value)
         return word[0], offer.with_(job=job)
 
     def _word(self, item: Item, state: Visitor) -> Numbered | None:

@@ -65,8 +65,11 @@ _UNKNOWN = (OLDEST, Version.V23_02, Version.V24_11)
 _NOT_UNDERSTOOD = (rpc.NoAnswer, ProtocolError)
 """26.05 answers in HTTP to what it does not know."""
 _REFUSALS: dict[int, str] = {
-    Errno.ESLURM_USER_ID_MISSING: "its daemon takes no orders from this controller's user, who is not its SlurmUser",
-    Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET: "its daemon cannot read the request: its key, clock or user is another",
+    Errno.ESLURM_USER_ID_MISSING: "access denied: this controller does not run as the node's SlurmUser",
+    Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET: (
+        "the node daemon cannot read the request; check that its authentication key, clock and user match the "
+        "controller's"
+    ),
 }
 
 log = structlog.get_logger(__name__)
@@ -106,11 +109,18 @@ class Course:
                 has_machine=isinstance(error, rpc.NobodyListens) or not isinstance(error, rpc.NotConnected),
             )  # fmt: skip
         except (ProtocolError, StorageError) as error:
-            log.error("node task failed", task=task.kind.value, node=task.node, job=task.job_id, reason=str(error))
+            log.error(
+                "request to a node failed", task=task.kind.value, node=task.node, job=task.job_id, reason=str(error)
+            )
             lacks_blobs = isinstance(error, BlobMissing | CorruptBlob)
             sent = Sent(task, self._attempt, reached=True, done=False, error=str(error), lacks_blobs=lacks_blobs)
         except Exception as error:
-            log.exception("node agent crashed", task=task.kind.value, node=task.node, job=task.job_id)
+            log.exception(
+                "unexpected error while sending a request to a node",
+                task=task.kind.value,
+                node=task.node,
+                job=task.job_id,
+            )
             sent = Sent(task, self._attempt, reached=True, done=False, error=repr(error), retry_after_s=10.0)
         took_s = self.env.clock.monotonic() - self._began_s
         self._tell(msgspec.structs.replace(sent, duration_us=int(took_s * 1e6)))
@@ -180,7 +190,7 @@ def _hold_if_groups_missing(task: Task, attempt: int, cluster: Cluster, env: Sur
     job = cluster.jobs[task.job_id]
     if (why := missing_groups_error(job, cluster, env.config)) is None:
         return None
-    log.warning("job not launched, held", job=job.id, reason=why)
+    log.warning("job cannot be launched; holding it", job=job.id, reason=why)
     commands = owner.hold_for_unknown_user(job, why, _now_s(env))
     return Sent(task, attempt, reached=False, done=True, error=why, commands=commands)
 
@@ -197,7 +207,7 @@ def _prolog(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     answer = yield from _call(node, MessageType.REQUEST_LAUNCH_PROLOG, record, env)
     verdict = answers.verdict_of(answer.msg_type, answer.body)
     if verdict.error is not None:
-        log.warning("prolog not launched", job=task.job_id, node=node.name, reason=verdict.error)
+        log.warning("node refused to launch the job's prolog", job=task.job_id, node=node.name, reason=verdict.error)
     news: tuple[c.AnyCommand, ...] = ()
     if job.preparing and not verdict.retry:
         if verdict.error is not None:  # it will never tell
@@ -211,22 +221,38 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     job = cluster.jobs[task.job_id]
     why = owner.doubt(job.spec, cluster)
     if why is not None:
-        log.warning("job not launched, held", job=job.id, reason=why)
+        log.warning("job cannot be launched; holding it", job=job.id, reason=why)
         held = owner.held_for_its_group(job, why, _now_s(env))
         return Sent(task, attempt, reached=False, done=True, error=why, commands=held)
     if job.is_follower:
         nothing_to_run = c.LaunchDone(job.id, job.restarts, now_s=_now_s(env))
         return Sent(task, attempt, reached=False, done=True, commands=(nothing_to_run,))
     if any(each.launch == "prolog" for each in cluster.parts_of(job)):
-        return Sent(task, attempt, reached=True, done=False, error="a part is not ready yet", retry_after_s=0.2)
+        return Sent(
+            task,
+            attempt,
+            reached=True,
+            done=False,
+            error="a heterogeneous job component is not ready yet",
+            retry_after_s=0.2,
+        )
     if job.is_awaited:
         return (yield from agent_sruns.grant(task, attempt, cluster, env))
     if job.preparing and "deferbatch" in env.config.prolog_flags:
-        return Sent(task, attempt, reached=True, done=False, error="a prolog still runs", retry_after_s=0.2)
+        return Sent(
+            task, attempt, reached=True, done=False, error="the job's prolog is still running", retry_after_s=0.2
+        )
     if refusal := _hold_if_groups_missing(task, attempt, cluster, env):
         return refusal
     if output_folder.is_to_come(job, node, _now_s(env)):
-        return Sent(task, attempt, reached=True, done=False, error="no folder for the output yet", retry_after_s=0.2)
+        return Sent(
+            task,
+            attempt,
+            reached=True,
+            done=False,
+            error="the job's output directory does not exist yet",
+            retry_after_s=0.2,
+        )
     record = launch.batch_launch(
         job, cluster, version=_version(node), blobs=env.store.blobs, config=env.config,
         signer=env.authority.launch_signer, now_s=_now_s(env),
@@ -244,7 +270,9 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     drained = node.name if verdict.drains else None
     done = c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=verdict.error, drain_node=drained)
     if verdict.error is not None:
-        log.error("launch refused", job=job.id, node=node.name, reason=_REFUSALS.get(code, verdict.error))
+        log.error(
+            "node refused to launch the job", job=job.id, node=node.name, reason=_REFUSALS.get(code, verdict.error)
+        )
     return Sent(task, attempt, reached=True, done=True, commands=(done,))
 
 
@@ -296,7 +324,9 @@ def _launch_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Su
     if number in step_launch.AGAIN:
         return Sent(task, attempt, reached=True, done=False, error="busy")
     if is_refused := number not in step_launch.TAKEN:
-        log.warning("step refused", job=job.id, step=step.id, node=node.name, reason=repr(answer.body))
+        log.warning(
+            "node refused to launch the job step", job=job.id, step=step.id, node=node.name, reason=repr(answer.body)
+        )
     told = c.StepLaunched(job.id, job.restarts, step.id, node.name, is_refused, now_s=_now_s(env))
     return Sent(task, attempt, reached=True, done=True, commands=(told,))
 
@@ -395,9 +425,9 @@ def _reconfigure(task: Task, attempt: int, cluster: Cluster, node: Node, env: Su
     try:
         yield from _call(node, msg_type, record, env)
     except rpc.NoAnswer:
-        log.debug("node reconfigures", node=node.name)
+        log.debug("sent a reconfigure request to the node", node=node.name)
     except rpc.Unreachable as error:
-        log.info("node not told of the new configuration", node=node.name, reason=str(error))
+        log.info("cannot notify the node of the new configuration", node=node.name, reason=str(error))
         return Sent(task, attempt, reached=False, done=True, error=str(error))
     return Sent(task, attempt, reached=True, done=True)
 
@@ -415,9 +445,9 @@ def tell_sackds(env: Surroundings) -> None:
                 restrict_uid=sackd.uid, timeout_s=env.config.message_timeout, connect_s=env.config.tcp_timeout or None,
             )  # fmt: skip
         except rpc.NoAnswer:
-            log.debug("sackd reconfigures", host=sackd.address[0])
+            log.debug("sent a reconfigure request to sackd", host=sackd.address[0])
         except (rpc.Unreachable, ProtocolError) as error:
-            log.info("sackd not told of the new configuration", host=sackd.address[0], reason=str(error))
+            log.info("cannot notify sackd of the new configuration", host=sackd.address[0], reason=str(error))
 
 
 def _reboot(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
@@ -426,7 +456,7 @@ def _reboot(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     try:
         yield from _call(node, MessageType.REQUEST_REBOOT_NODES, orders.reboot(node), env)
     except rpc.NoAnswer:
-        log.debug("node reboots", node=node.name)
+        log.debug("sent a reboot request to the node", node=node.name)
     told = c.RebootTold(now_s=_now_s(env), name=node.name, issued_s=node.reboot.issued_s)
     return Sent(task, attempt, reached=True, done=True, commands=(told,))
 
@@ -448,11 +478,11 @@ def shut_down(cluster: Cluster, env: Surroundings) -> None:
             for question in _call(node, MessageType.REQUEST_SHUTDOWN, ShutdownRequest(), env):
                 _answer(question, env)
         except rpc.NoAnswer:
-            log.debug("node shuts down", node=node.name)
+            log.debug("sent a shutdown request to the node", node=node.name)
         except (rpc.Unreachable, ProtocolError) as error:
-            log.info("node not told to shut down", node=node.name, reason=str(error))
+            log.info("cannot send a shutdown request to the node", node=node.name, reason=str(error))
 
-    with pool("tells nodes to end", SHUTDOWN_THREADS) as telling:
+    with pool("sends shutdown requests to nodes", SHUTDOWN_THREADS) as telling:
         list(telling.map(tell, (node for node in cluster.nodes.values() if node.is_up)))
 
 

@@ -52,7 +52,7 @@ def grant(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Step
         return Sent(task, attempt, reached=False, done=True, commands=commands)
     told = Question(address, *message, spec.protocol_version, spec.user_id)
     if not (yield from _is_taken(told)) and job.start_s > job.submit_s + AT_ONCE_S and not (yield from _is_there(job)):
-        log.warning("nobody waits for an allocation any more", job=job.id)
+        log.warning("srun or salloc is no longer waiting for its allocation; releasing it", job=job.id)
         commands = (*commands, c.KillJob(now_s=now_s, user_id=0, target=Target(job.id)))
     return Sent(task, attempt, reached=False, done=True, commands=commands)
 
@@ -64,7 +64,9 @@ def look_for_submitter(task: Task, attempt: int, cluster: Cluster, env: Surround
         return Sent(task, attempt, reached=True, done=True)
     if attempt < FURTHER_LOOKS:
         return Sent(task, attempt, reached=True, done=False, retry_after_s=limit_s / FURTHER_LOOKS)
-    log.info("allocation ended for InactiveLimit", job=task.job_id, reason=silence)
+    log.info(
+        "allocation ended because srun or salloc did not respond within InactiveLimit", job=task.job_id, reason=silence
+    )
     ended = c.SubmitterGone(now_s=int(env.clock.time()), job_id=task.job_id)
     return Sent(task, attempt, reached=True, done=True, commands=(ended,))
 
@@ -89,7 +91,9 @@ def roll_call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> 
     has_left = task.kind is Kind.ROLL_CALL_AFTER_GAP and not heard_by and (job.heard_by == asker or attempt > 0)
     if has_left and not has_own_end(cluster, job):
         if not any(cluster.steps.get(each.id, NO_STEPS).running for each in cluster.parts_of(job)):
-            log.warning("allocation cancelled, its submitter has left while no controller was there", job=job.id)
+            log.warning(
+                "allocation cancelled because its srun or salloc exited while no controller was available", job=job.id
+            )
             return replace(sent, commands=(c.KillJob(now_s=now_s, user_id=0, target=Target(job.id)),))
         if attempt * STEPS_AGAIN_S <= STEPS_S:
             return replace(sent, reached=True, done=False, retry_after_s=STEPS_AGAIN_S)

@@ -46,9 +46,9 @@ class Agents:
 
     def __init__(self, env: Surroundings) -> None:
         self._env = env
-        self._pool = pool("talks to nodes", AGENTS)
-        self._routine = pool("asks how nodes are", ROUTINE_AGENTS)
-        self._post = Post("waits for nodes")
+        self._pool = pool("sends requests to nodes", AGENTS)
+        self._routine = pool("sends periodic pings to nodes", ROUTINE_AGENTS)
+        self._post = Post("waits for replies from nodes")
         self._of_users: dict[int, list[tuple[Task, int, Tell]]] = {}
         """What waits until its user has been looked up."""
         self._under_way: Counter[str] = Counter()
@@ -83,7 +83,16 @@ class Agents:
         if not (published.in_charge and is_wanted(task, cluster := published.cluster, again=attempt > 0)):
             tell(Sent(task, attempt, reached=False, done=True))
         elif self._may_be_deposed():
-            tell(Sent(task, attempt, reached=True, done=False, error="another may lead", retry_after_s=PAUSE_S))
+            tell(
+                Sent(
+                    task,
+                    attempt,
+                    reached=True,
+                    done=False,
+                    error="this controller may no longer be the leader",
+                    retry_after_s=PAUSE_S,
+                )
+            )
         else:
             return cluster
         return None

@@ -61,10 +61,12 @@ class BlobExchange:
                 deadline_s = self._clock.monotonic() + PATIENCE_S
         left = len(copy.wanted(1 << 30)) + len(copy.unavailable)
         if left:
-            log.error("scripts or environments of jobs are missing", missing=left)
+            log.error(
+                "job scripts or environments are missing and could not be fetched from other controllers", missing=left
+            )
         elif missing:
             self._blobs.sync()
-            log.info("scripts and environments brought", count=missing)
+            log.info("fetched missing job scripts and environments from other controllers", count=missing)
 
     def bring_these(self, digests: Set[str]) -> None:
         """Ask each other controller once for those that are not here."""
@@ -82,13 +84,13 @@ class BlobExchange:
         try:
             copy.take(_pieces.decode(self._peers.call(whom, CALL, _encoder.encode(wanted), TRY_S)))
         except (PeerError, msgspec.DecodeError, StorageError) as error:
-            log.debug("no blobs", controller=whom, reason=str(error))
+            log.debug("cannot fetch job scripts and environments from a controller", controller=whom, reason=str(error))
             return False
         return True
 
     def give(self, payload: bytes, answer: Answer) -> None:
         """Another controller asks; answered from a thread that may wait for the disk."""
-        helper("gives scripts to another controller", lambda: self.give_now(payload, answer)).start()
+        helper("sends job scripts to another controller", lambda: self.give_now(payload, answer)).start()
 
     def give_now(self, payload: bytes, answer: Answer) -> None:
         """As ``give``, in this thread."""
@@ -103,6 +105,6 @@ def mend(blobs: BlobStore, digests: Set[str], exchange: BlobExchange | None) -> 
     try:
         blobs.delete_damaged(digests)
     except StorageError as error:
-        log.error("scripts and environments not mended", reason=str(error))
+        log.error("cannot repair damaged job scripts and environments", reason=str(error))
     if exchange is not None:
         exchange.bring_these(digests)

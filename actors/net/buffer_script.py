@@ -101,7 +101,7 @@ def _called(asked: Asked, limit_s: int, context: Context) -> tuple[Answered, boo
         ended = Ended(0, error=str(error))
     answer, has_returned = buffers.answered(asked.function, None, ended.answer, ended.status, ended.error)
     if not has_returned:
-        log.error("program failed", program=asked.function.value, reason=answer.text, printed=ended.output)
+        log.error("burst buffer script failed", program=asked.function.value, reason=answer.text, printed=ended.output)
     return answer, has_returned
 
 
@@ -112,7 +112,7 @@ def _run(order: dict[str, object], patience_s: int) -> Ended:
         keeper.begin(order)
         ended = told.get(timeout=patience_s)
     except Empty:
-        return Ended(0, error="its keeper does not answer")
+        return Ended(0, error="the script runner process does not respond")
     finally:
         keeper.close()
-    return ended if isinstance(ended, Ended) else Ended(0, error="its keeper has ended")
+    return ended if isinstance(ended, Ended) else Ended(0, error="the script runner process exited")

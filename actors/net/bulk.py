@@ -21,7 +21,7 @@ def send_chunk(effect: SendChunk, member: str, store: Store, peers: Any) -> None
     try:
         piece = store.read_chunk(effect.index, effect.offset, PIECE_BYTES)
     except StorageError as error:
-        log.error("snapshot not sent", to=effect.to, reason=str(error))
+        log.error("cannot read the Raft snapshot to send it to another controller", to=effect.to, reason=str(error))
         return
     peers.send(
         effect.to,

@@ -102,12 +102,12 @@ class Configurations:
         """Have the controller in charge read its files, and all the others with it."""
         leader = self._env.published.leader
         if leader is None or leader == self._member or self._peers is None:
-            return Rejected(Refusal.INTERNAL, "no controller is in charge")
+            return Rejected(Refusal.INTERNAL, "there is no active leader among the controllers")
         try:
             said = self._peers.call(leader, RECONFIGURE_CALL, b"", RECONFIGURE_S).decode()
         except PeerError as error:
-            return Rejected(Refusal.INTERNAL, f"{leader}, which is in charge, does not answer: {error}")
-        return Rejected(Refusal.INTERNAL, f"{leader}, which is in charge: {said}") if said else Done()
+            return Rejected(Refusal.INTERNAL, f"the leader {leader} does not answer: {error}")
+        return Rejected(Refusal.INTERNAL, f"the leader {leader} reported: {said}") if said else Done()
 
     def serve(self, kind: str, answer: Callable[[bytes], None]) -> None:
         """Another controller asks; what takes time is done in a thread of its own."""

@@ -237,7 +237,12 @@ class CredentialSocket(ABC):
         data = conversation.socket.recv(_READ)
         if not data:
             if conversation.reader.pending:
-                self._drop(conversation, TRUNCATED, f"closed after {conversation.reader.pending} bytes")
+                self._drop(
+                    conversation,
+                    TRUNCATED,
+                    f"the client closed the connection after {conversation.reader.pending} bytes of an incomplete "
+                    "request",
+                )
             else:
                 self._end(conversation)
             return
@@ -271,14 +276,16 @@ class CredentialSocket(ABC):
         now_s = time.monotonic()
         for conversation in list(self._conversations.values()):
             if conversation.awaited is None and conversation.deadline_s <= now_s:
-                self._drop(conversation, TIMED_OUT, f"not done in {self._patience_s:g} s")
+                self._drop(
+                    conversation, TIMED_OUT, f"the credential request did not complete within {self._patience_s:g} s"
+                )
 
     def _displace(self) -> None:
         waiting = self._conversations.values()
         if waiting:
             ((crowd, _),) = Counter(each.peer.uid for each in waiting).most_common(1)
             oldest = next(each for each in waiting if each.peer.uid == crowd)
-            self._drop(oldest, DISPLACED, f"{self._most} connections wait already")
+            self._drop(oldest, DISPLACED, f"the limit of {self._most} waiting connections was reached")
 
     def _drop(self, conversation: _Conversation, kind: str, reason: str) -> None:
         self.counters.dropped[kind] += 1
@@ -295,7 +302,7 @@ class CredentialSocket(ABC):
 def _bind(path: str) -> socket.socket:
     """A listening socket at `path` that everybody may connect to, in a directory that everybody may enter."""
     if len(os.fsencode(path)) > LONGEST_PATH:
-        raise PathTooLong(f"{path} has more than {LONGEST_PATH} bytes")
+        raise PathTooLong(f"socket path {path} is longer than {LONGEST_PATH} bytes")
     directory = Path(path).parent
     if not directory.exists():
         directory.mkdir(parents=True)
@@ -330,9 +337,9 @@ def _make_way(path: str) -> None:
         except ConnectionRefusedError:
             Path(path).unlink()
         except TimeoutError as error:
-            raise SocketInUse(f"somebody listens at {path}") from error
+            raise SocketInUse(f"another process is listening on {path} but does not accept connections") from error
         else:
-            raise SocketInUse(f"somebody answers at {path}")
+            raise SocketInUse(f"another process is already listening on {path}")
 
 
 def _check_writers(directory: Path) -> None:
@@ -341,7 +348,7 @@ def _check_writers(directory: Path) -> None:
     for each in {above for way in ways for above in (way, *way.parents)}:
         mode = each.stat().st_mode
         if mode & stat.S_IWOTH and not mode & stat.S_ISVTX:
-            raise NotSafe(f"everybody may write to {each}")
+            raise NotSafe(f"directory {each} is world-writable, so it is not safe for a credential socket")
 
 
 @contextlib.contextmanager

@@ -70,7 +70,7 @@ class Door:
         self._places.release(ticket.uid)
 
     def _refusal(self, to: str) -> Overloaded:
-        return Overloaded(f"the door to {to}", len(self))
+        return Overloaded(f"the request queue of {to}", len(self))
 
 
 class _Ticket:

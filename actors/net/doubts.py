@@ -43,7 +43,7 @@ __all__ = ["PATIENCE_BEATS", "Doubts", "doubt_about_plugin", "sparing"]
 
 PATIENCE_BEATS = 3
 SHUNNED_BEATS = 60
-_WHY_LOST = "large packets may get lost, or its user database hang"
+_WHY_LOST = "the network may be dropping large packets (check the MTU), or user lookups on the node may be hanging"
 _AWAY = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.REBOOT_ISSUED
 
 
@@ -115,7 +115,10 @@ class Doubts(msgspec.Struct):
             return _left_to_slurmd(command, node)
         sender = other.reached_at[0] if other.reached_at else other.sender
         where = f" at {sender}" if sender else ""
-        return f"a second daemon{where} registers by its name, beside that at {_place(node)}"
+        return (
+            f"a second daemon{where} is registering under this node name, which the daemon at {_place(node)} "
+            "already uses"
+        )
 
     def forgiven(self, command: UpdateNode, cluster: Cluster) -> list[str]:
         """The nodes that are shunned no longer, as this order puts them into service."""
@@ -168,7 +171,7 @@ class Doubts(msgspec.Struct):
             self.owing[name] = 0  # it has not heard the question
         if self.hearsay.pop(name, None) is None:
             return None
-        return f"its daemon runs, but cannot be asked ({sent.error})"
+        return f"the node daemon is running, but the controller cannot reach it ({sent.error})"
 
     def _launched(self, sent: Sent, node: Node) -> str | None:
         run = sent.task.job_id, sent.task.restarts
@@ -178,10 +181,13 @@ class Doubts(msgspec.Struct):
         beats = self.lost_launches.setdefault(sent.task.node, {}).setdefault(run, 0)
         if sent.is_too_large:
             self.too_large[node.name] = {*self.too_large.get(node.name, ()), sent.task.job_id} & set(node.jobs)
-            return f"the line is too slow for the script and environment of job {sent.task.job_id} ({sent.error})"
+            return (
+                f"the network is too slow to send the node the script and environment of job {sent.task.job_id} "
+                f"({sent.error})"
+            )
         if not beats:
             return None
-        return f"it answers heartbeats, but not the launch of job {sent.task.job_id} ({sent.error}): {_WHY_LOST}"
+        return f"the node answers heartbeats, but not the launch of job {sent.task.job_id} ({sent.error}): {_WHY_LOST}"
 
     def keep_to(self, nodes: Collection[str]) -> None:
         """Forget other nodes: in a cloud no name comes twice."""
@@ -193,8 +199,11 @@ class Doubts(msgspec.Struct):
         """A heartbeat goes to a node; it `asks` for a registration anyway. A text where it is to get no job."""
         if (left := self.shunned.pop(node.name, 0) - 1) > 0 and not (node.sleep or node.flags & _AWAY):
             self.shunned[node.name] = left
-            way_back = f"`scontrol update nodename={node.name} state=idle` ends that"
-            return f"a launch has never arrived, so it gets no job for a while ({way_back}): {_WHY_LOST}"
+            way_back = f"to end the quarantine, run `scontrol update nodename={node.name} state=idle`"
+            return (
+                "a job launch never reached the node, so it is temporarily quarantined and gets no jobs "
+                f"({way_back}): {_WHY_LOST}"
+            )
         if not (asks or node.name in self.owing):
             return None
         if not _is_awake_flurmd(node):
@@ -204,8 +213,9 @@ class Doubts(msgspec.Struct):
         if not self.is_overdue(node.name):
             return None
         return (
-            f"{_place(node)} answers, but it does not register: that is another node's daemon, or it cannot reach "
-            "this controller, or its spool hangs"
+            f"{_place(node)} answers pings, but the node does not register: the address may belong to another "
+            "node's daemon, the node may be unable to reach this controller, or its spool directory may be "
+            "unresponsive"
         )
 
     def is_overdue(self, name: str) -> bool:
@@ -263,7 +273,10 @@ def _left_to_slurmd(command: RegisterNode, node: Node) -> str | None:
     if not node.jobs or before is None or not before.is_flurm or now.is_flurm or before.boot_s != now.boot_s:
         return None
     jobs = ", ".join(map(str, node.jobs))
-    return f"its slurmd cannot take up what flurmd has started (job {jobs}): that is lost, so see that it has ended"
+    return (
+        f"the node now runs slurmd, which cannot take over jobs started by flurmd (job {jobs}); these jobs are "
+        "lost, so check that their processes have exited"
+    )
 
 
 def _is_awake_flurmd(node: Node) -> bool:

@@ -62,7 +62,7 @@ def serve(env: Surroundings, status: Callable[[], Status], answer: Callable[[byt
         now = status()
         answer(_encoder.encode(End(now.last_index, _marks(env, now.last_index), now.commit_index)))
 
-    helper("shows the end of its log", show).start()
+    helper("sends the last Raft log position to another controller", show).start()
 
 
 def relay(peers: Peers, payload: bytes, answer: Answer) -> None:
@@ -75,7 +75,7 @@ def relay(peers: Peers, payload: bytes, answer: Answer) -> None:
         except PeerError as error:
             answer.fail(error.reason)
 
-    helper("asks a newcomer for the end of its log", ask).start()
+    helper("asks a joining controller for its last Raft log position", ask).start()
 
 
 def is_foreign(env: Surroundings, status: Callable[[], Status], member: str, address: str) -> bool:

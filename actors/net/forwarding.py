@@ -187,10 +187,10 @@ class Forwarder:
             self._silent_until_s[whom] = self._clock.monotonic() + SILENT_S
             return Answer(False, begun=error.sent)
         except PeerError as error:
-            log.debug("controller did not answer", controller=whom, reason=str(error))
+            log.debug("controller did not answer a forwarded request", controller=whom, reason=str(error))
             return Answer(False, begun=error.sent)
         except FrameError as error:
-            log.warning("request too long to be forwarded", reason=str(error))
+            log.warning("request is too large to forward to the leader", reason=str(error))
             raise TooLong from error
 
     def _is_still_there(self, whom: str) -> bool:

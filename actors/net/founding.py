@@ -47,7 +47,9 @@ class Founding:
             return
         if now_s >= self._again_s and not (self._trying and self._trying.is_alive()):
             self._again_s = now_s + AGAIN_S
-            self._trying = helper("writes down who has founded the cluster", lambda: self._try(status.configuration))
+            self._trying = helper(
+                "records the initial cluster members in the Raft log", lambda: self._try(status.configuration)
+            )
             self._trying.start()
 
     def _try(self, members: Configuration) -> None:

@@ -39,9 +39,9 @@ class Gate:
         """Open or shut it, as things are now."""
         if not self._published.has_vote(self._member):
             self._wanted_index, self._is_current = None, False
-            self._shut("this controller is no member of the cluster: clients are refused")
+            self._shut("this controller is not a voting member of the cluster; refusing clients")
         elif self._published.is_diverged:
-            self._shut("this controller's state has diverged: clients are refused")
+            self._shut("this controller's state has diverged from the other controllers; refusing clients")
         elif self._published.leader is None and not self._reaches_majority():
             self._is_alone()
         else:
@@ -50,7 +50,7 @@ class Gate:
             self._is_current = self._is_current or self._has_caught_up()
             if self._is_current and not self._listener.is_open:
                 self._listener.open()
-                log.info("clients are served")
+                log.info("accepting client requests")
 
     def _has_caught_up(self) -> bool:
         if self._published.in_charge:
@@ -65,7 +65,7 @@ class Gate:
         if self._alone_since_s is None:
             self._alone_since_s = now_s
         elif now_s - self._alone_since_s > ALONE_S:
-            self._shut("no majority of the controllers is within reach: clients are refused")
+            self._shut("cannot reach a majority of the controllers; refusing clients")
             self._published.is_alone = True  # after that: who is sent away now would come back at once
 
     def _shut(self, why: str) -> None:

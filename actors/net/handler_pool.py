@@ -63,13 +63,13 @@ class HandlerPool:
 
     def _start_spare(self, system: SystemPort) -> None:
         """From a thread of its own: the caller has a request to serve."""
-        system.beside(lambda: self._start(system), "starts another handler")
+        system.beside(lambda: self._start(system), "starts an additional connection handler")
 
     def _start(self, system: SystemPort) -> None:
         try:
             system.start_child(POOL, {"spare": True})
         except OtpError as error:
-            log.warning("no further connection handler", reason=str(error))
+            log.warning("cannot start an additional connection handler", reason=str(error))
         finally:
             with self._growing:
                 self.starting -= 1

@@ -153,4 +153,4 @@ def _refusal(owner: int) -> Any:
         name = pwd.getpwuid(owner).pw_name
     except KeyError:
         name = f"user {owner}"
-    return JSONResponse({"error": f"the control socket is for root and {name} alone"}, status_code=403)
+    return JSONResponse({"error": f"only root and {name} may use the control socket"}, status_code=403)

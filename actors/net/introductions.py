@@ -44,7 +44,7 @@ def serve(published: Published, answer: Answer) -> None:
     """Tell another controller who belongs to the cluster."""
     status = published.consensus
     if status is None:
-        answer.fail("this controller does not know yet")
+        answer.fail("this controller is still starting and does not know the cluster members yet")
         return
     answer(_encoder.encode(Introduction(status.last_term, status.last_index, status.configuration.addresses)))
 
@@ -74,7 +74,7 @@ class Introductions:
             self._lost_since_s = now_s
         elif now_s - self._lost_since_s > LOST_S and not (self._asking and self._asking.is_alive()):
             self._lost_since_s = now_s
-            self._asking = helper("asks who belongs to the cluster", self._ask_all)
+            self._asking = helper("asks other controllers for the cluster membership", self._ask_all)
             self._asking.start()
 
     def _ask_all(self) -> None:

@@ -251,7 +251,7 @@ class Listener:
             return None
         except OSError as error:
             if not (self._closed or self._leaving) and self._open.is_set():
-                log.warning("accept failed", reason=str(error))
+                log.warning("cannot accept a client connection", reason=str(error))
                 self._park.drop_oldest()
             return None
         self.counters.accepted += 1
@@ -306,7 +306,10 @@ class Listener:
             victim = largest([partial, *self._park.partials.copy().values()])
             if not isinstance(victim, Partial):
                 break
-            reason = f"it holds {victim.held} of {self.memory.held} bytes of requests, {self.memory.bound} may be"
+            reason = (
+                f"request buffers are full: this connection holds {victim.held} of the {self.memory.held} bytes in "
+                f"use, and the limit is {self.memory.bound}"
+            )
             self.dropped(victim, MEMORY, reason)
         return not partial.closed
 
@@ -319,7 +322,10 @@ class Listener:
     def _ended(self, partial: Partial) -> None:
         """The peer has closed; that is a fault only inside a request."""
         if partial.reader.pending:
-            reason = f"closed after {partial.reader.pending} bytes, {partial.reader.missing} before the end"
+            reason = (
+                f"the client closed the connection after {partial.reader.pending} bytes, with "
+                f"{partial.reader.missing} bytes of the request missing"
+            )
             self.dropped(partial, TRUNCATED, reason)
         else:
             self._park.drop(partial)

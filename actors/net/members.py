@@ -94,12 +94,12 @@ class Members:
         try:
             answer = self._system.call(CONSENSUS, TransferLeadership(to), patience_s)
         except OtpError as error:
-            log.warning("leadership not handed over", reason=str(error))
+            log.warning("leadership transfer failed", reason=str(error))
             return None
         if isinstance(answer, TransferEnded) and answer.leader not in (None, self._member):
             return answer.leader
-        why = answer.detail if isinstance(answer, Reject) else "nobody took over in time"
-        log.warning("leadership not handed over", reason=why)
+        why = answer.detail if isinstance(answer, Reject) else "no other controller became leader in time"
+        log.warning("leadership transfer failed", reason=why)
         return None
 
     def add(self, member: str, address: str) -> str:
@@ -131,13 +131,16 @@ class Members:
         if not self._published.in_charge:
             if (status := self._published.consensus) is not None and status.not_voting:
                 raise Refused(f"this controller cannot stand for election: {status.not_voting}")
-            raise Refused(f"the others did not elect this controller; {self._published.leader or 'nobody'} leads")
+            raise Refused(f"this controller lost the election; current leader: {self._published.leader or 'none'}")
         return self._member
 
     def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
         """Another controller asks for something; answered from a thread of its own."""
         wish = _wishes.decode(payload)
-        helper("does what another controller asks", lambda: answer(_encoder.encode(self._try(wish)))).start()
+        helper(
+            "handles a membership or leadership request from another controller",
+            lambda: answer(_encoder.encode(self._try(wish))),
+        ).start()
 
     def _carry_out(self, wish: Wish) -> Outcome:
         deadline_s = time.monotonic() + wish.patience_s
@@ -165,7 +168,7 @@ class Members:
 
     def _why_not(self) -> str:
         if (leader := self._published.leader) is not None:
-            return f"{leader}, which leads, did not say in time how it went: see `flurm cluster status`"
+            return f"the leader {leader} did not report the result in time; check `flurm cluster status`"
         return "there is no leader: a majority of the controllers must be up and reach each other"
 
     def _is_so(self, wish: Wish) -> bool:
@@ -184,7 +187,7 @@ class Members:
     def _try(self, wish: Wish) -> Outcome:
         """Ask this controller's own consensus."""
         if wish.what != "transfer" and self._published.members.outgoing:  # it may be this wish, from another leader
-            return Outcome("another change of membership is under way", again=True)
+            return Outcome("another membership change is in progress", again=True)
         try:
             answer = self._system.call(CONSENSUS, self._event(wish), wish.patience_s)
         except (OtpError, Refused) as error:
@@ -201,7 +204,7 @@ class Members:
             case Reject(detail=detail, reason=reason):
                 return Outcome(detail or reason.value)
             case TransferEnded(leader=leader) if wish.member not in (None, leader):
-                return Outcome(f"{wish.member} did not take over; {leader or 'nobody'} leads")
+                return Outcome(f"{wish.member} did not take over leadership; current leader: {leader or 'none'}")
             case TransferEnded(leader=leader):
                 return Outcome(leader=leader)
         return Outcome()
@@ -209,9 +212,9 @@ class Members:
     def _silent(self, wish: Wish) -> str:
         members = ", ".join(sorted(self._published.members.voters))
         return (
-            f"{wish.member} does not answer at {wish.address}, and is no member. It has to run there, with a "
-            f"certificate of this cluster, and its `controllers` have to name a member that is up ({members}); the log "
-            f"of {self._member} says what was met there"
+            f"{wish.member} does not answer at {wish.address} and was not added. Check that it is running there, "
+            "that it has a certificate for this cluster, and that its `controllers` setting lists a running member "
+            f"({members}). The log of {self._member} shows the connection error"
         )
 
     def _event(self, wish: Wish) -> TransferLeadership | ChangeMembership:
@@ -219,20 +222,24 @@ class Members:
         if wish.what == "transfer":
             return TransferLeadership(wish.member)
         if wish.what not in ("add", "remove") or not wish.member:
-            raise Refused(f"this controller knows no wish to {wish.what} {wish.member}: is it of an older release?")
+            raise Refused(
+                f"this controller does not support the membership request '{wish.what} {wish.member}'; it may run "
+                "an older release"
+            )
         if wish.what == "add":
             _check_address(wish.address)
             if wish.member in now.voters:
                 if len(now.voters) > 1 and (known := now.addresses.get(wish.member)) != wish.address:
                     raise Refused(
-                        f"{wish.member} is a member already, at {known}: to move it, "
-                        f"`flurm cluster remove {wish.member}` first"
+                        f"{wish.member} is already a member, at {known}; to change its address, run `flurm cluster "
+                        f"remove {wish.member}` first"
                     )
-                raise Refused(f"{wish.member} is a member already{self._tell_founders()}")
+                raise Refused(f"{wish.member} is already a member{self._tell_founders()}")
             if self._peers is None:
                 raise Refused(
-                    f"{self._member} has started without a certificate, and so talks to no other controller: give it "
-                    "one (`flurm cert bootstrap`), name it alone in its `controllers`, and restart it"
+                    f"{self._member} was started without a certificate, so it cannot connect to other controllers: "
+                    "create one with `flurm cert bootstrap`, list only this controller in its `controllers` "
+                    "setting, and restart it"
                 )
             self._check_log_of(wish.member, wish.address)
             now = self._published.members  # that may have taken seconds
@@ -240,7 +247,7 @@ class Members:
             addresses = {**self._addresses(now), wish.member: wish.address}
             return ChangeMembership((*now.voters, wish.member), learners, addresses)
         if wish.member not in now.members:
-            raise Refused(f"{wish.member} is no member; there are {', '.join(sorted(now.members))}")
+            raise Refused(f"{wish.member} is not a member; the members are {', '.join(sorted(now.members))}")
         voters = tuple(name for name in now.voters if name != wish.member)
         if wish.member in now.voters:
             check_those_left(voters, self.status(), self._system.env.config.raft_election_timeout[1])
@@ -254,15 +261,17 @@ class Members:
         if status.has_stored_members or len(status.voters) < 2:
             return ""
         is_told = founding.write_down(self._system, status.configuration)
-        return f"; if it has waited to be added, {'it is told so now' if is_told else 'add it again in a moment'}"
+        return (
+            f"; if it is waiting to be added, {'it is being notified now' if is_told else 'add it again in a moment'}"
+        )
 
     def _check_log_of(self, member: str, address: str) -> None:
         if foreign_log.is_foreign(self._system.env, self.status, member, address):
             raise Refused(
-                f"{member} has a state that is not this cluster's: it was left as it was when a backup was restored, "
-                "or has founded a cluster of its own. Where this one has the jobs that are to stay, stop "
-                f"{member}, delete raft, snapshots and blobs in its state directory, start it with "
-                "`raft_bootstrap = false`, and add it again"
+                f"{member} has the state of a different cluster: it was not reset when a backup was restored, or it "
+                f"bootstrapped its own cluster. If this cluster has the jobs that you want to keep, stop {member}, "
+                "delete raft, snapshots and blobs in its state directory, start it with `raft_bootstrap = false`, "
+                "and add it again"
             )
 
     def _addresses(self, now: Configuration) -> dict[str, str]:
@@ -278,8 +287,8 @@ def check_those_left(voters: tuple[str, ...], status: Status, longest_ms: int) -
     silent = [name for name in voters if name in unavailable]
     if silent and 2 * len(silent) >= len(voters):
         raise Refused(
-            f"of {', '.join(voters)}, who would be left, no majority answers, and the cluster would stand still: "
-            f"start or remove {', '.join(silent)} first"
+            "the cluster would lose its quorum, because no majority of the remaining controllers "
+            f"({', '.join(voters)}) is reachable: start or remove {', '.join(silent)} first"
         )
 
 
@@ -288,5 +297,6 @@ def _check_address(address: str) -> None:
     host, _, port = address.rpartition(":")
     if not (host.strip("[]") and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
         raise Refused(
-            f"{address!r} is no address: expected host:port, where the new controller has its raft_port (6816)"
+            f"{address!r} is not a valid address: expected host:port, with the new controller's raft_port (default "
+            "6816)"
         )

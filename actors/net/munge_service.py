@@ -47,11 +47,13 @@ class MungeService:
             self._serve()
         except SocketInUse:
             self._look_at_the_other()
-            self._thread = helper("stands by to serve the MUNGE socket", self._stand_by)
+            self._thread = helper("waits to take over the MUNGE socket", self._stand_by)
             self._thread.start()
         except (NotASocket, NotSafe, PathTooLong, OSError) as error:
-            advice = "Slurm's own clients need a munged here, or munge_socket set to a path that FLURM can make"
-            log.warning("munge socket not served", path=self.path, reason=str(error), advice=advice)
+            advice = (
+                "for Slurm's commands to authenticate, run munged or set munge_socket to a path that FLURM can create"
+            )
+            log.warning("cannot create the MUNGE socket", path=self.path, reason=str(error), advice=advice)
 
     def close(self) -> None:
         """Stop serving, or standing by."""
@@ -63,7 +65,7 @@ class MungeService:
 
     def _serve(self) -> None:
         self.socket = MungeSocket(self.path, self._key)
-        log.info("munge socket served", path=self.path)
+        log.info("serving the MUNGE socket", path=self.path)
 
     def _stand_by(self) -> None:
         while not self._stop.wait(self._standby_s):
@@ -74,7 +76,11 @@ class MungeService:
             except SocketInUse:
                 continue
             except (NotASocket, NotSafe, OSError) as error:
-                log.warning("munge socket cannot be taken over", path=self.path, reason=str(error))
+                log.warning(
+                    "cannot take over the MUNGE socket after its previous server exited",
+                    path=self.path,
+                    reason=str(error),
+                )
             return
 
     def _is_served(self) -> bool:
@@ -94,13 +100,15 @@ class MungeService:
             assert isinstance(sealed, Sealed)
             inspect(self._key, sealed.credential.decode())
         except CredentialError:
-            advice = "name its key as munge_key, or another path as munge_socket"
+            advice = "set munge_key to the key file of that munged, or set munge_socket to a different path"
             log.warning(
-                "a munged with another key runs here; its credentials are refused", path=self.path, advice=advice
+                "the local munged uses a different key; its credentials will be rejected", path=self.path, advice=advice
             )
         except Exception as error:
             log.warning(
-                "somebody listens at the munge socket but gives no credential", path=self.path, reason=str(error)
+                "another process listens on the MUNGE socket but does not issue credentials",
+                path=self.path,
+                reason=str(error),
             )
         else:
-            log.info("munge socket left to the munged that runs here; it has the same key", path=self.path)
+            log.info("using the local munged, which has the same key", path=self.path)

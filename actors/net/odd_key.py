@@ -55,7 +55,7 @@ class OddKey:
         is_due = leader != self._leader or now_s > self._compared_s + COMPARE_S
         if is_due and leader is not None and self._comparing.acquire(blocking=False):
             self._leader, self._compared_s = leader, now_s
-            helper("compares the keys of the controllers", self._compare).start()
+            helper("compares the authentication keys of the controllers", self._compare).start()
 
     def _compare(self) -> None:
         try:
@@ -71,7 +71,9 @@ class OddKey:
     def _hand_over(self, majority: list[str], told: Mapping[str, bytes], *, is_sure: bool) -> None:
         if not is_sure and self._compared_s < self._from_memory_s + FROM_MEMORY_S:
             return
-        log.error("most controllers have another key: one of them shall lead", controllers=majority)
+        log.error(
+            "authentication key differs from that of most controllers; transferring leadership", controllers=majority
+        )
         for name in majority:
             if name in told and Members(self._system).hand_over(HAND_OVER_S, name):
                 self._leader = None

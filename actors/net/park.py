@@ -72,7 +72,7 @@ class Park:
         self._epoll = poller()
         self._closed = False
         self._guard = threading.Lock()
-        self._thread = helper("waits for whole requests", self._run)
+        self._thread = helper("reads partially received requests", self._run)
         self._thread.start()
 
     def add(self, partial: Partial) -> None:
@@ -122,7 +122,7 @@ class Park:
             if oldest is not None:
                 self._unwatch(oldest.socket.fileno())
         if oldest is not None:
-            self._listener.dropped(oldest, DISPLACED, f"{self._most} connections wait already")
+            self._listener.dropped(oldest, DISPLACED, f"the limit of {self._most} waiting connections was reached")
 
     def has_newcomers(self) -> bool:
         """Whether somebody has connected a moment ago and not yet sent anything."""
@@ -156,4 +156,4 @@ class Park:
         """Drop connections that have been incomplete for too long."""
         for partial in list(self.partials.values()):
             if now_s - partial.began_s >= self._idle_s:
-                self._listener.dropped(partial, TIMED_OUT, f"no whole request in {self._idle_s:g} s")
+                self._listener.dropped(partial, TIMED_OUT, f"no complete request arrived within {self._idle_s:g} s")

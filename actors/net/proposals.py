@@ -39,11 +39,11 @@ def propose(system: SystemPort[Surroundings], command: commands.AnyCommand, give
     """What came of a command; after each attempt in vain `gives_up` is asked. Raises Unconfirmed."""
     env, payload = system.env, commands.encode(command.with_(request_id=uuid.uuid4().hex))
     if len(payload) > MOST_BYTES:
-        raise Unconfirmed(f"a change has at most {MOST_BYTES >> 20} MiB; make it in parts")
+        raise Unconfirmed(f"the change exceeds the limit of {MOST_BYTES >> 20} MiB; split it into smaller changes")
     deadline_s = time.monotonic() + PATIENCE_S
     while True:
         leader = env.published.leader
-        came: _Came = f"{leader}, which leads, does not answer"
+        came: _Came = f"the leader {leader} does not answer"
         if env.peers is None or leader is None or leader == env.config.member_name:
             came = _here(system, payload)
         else:
@@ -53,13 +53,18 @@ def propose(system: SystemPort[Surroundings], command: commands.AnyCommand, give
             return came
         if time.monotonic() > deadline_s or gives_up():
             why = came if leader is not None else "there is no leader"
-            raise Unconfirmed(f"no controller has confirmed the change ({why}); look whether it was made")
+            raise Unconfirmed(
+                f"no controller has confirmed the change ({why}); check whether it was applied before you retry"
+            )
         time.sleep(POLL_S)
 
 
 def serve(system: SystemPort[Surroundings], payload: bytes, answer: Callable[[bytes], None]) -> None:
     """Another controller has a command; it is answered from a thread that may wait."""
-    helper("proposes for another controller", lambda: answer(msgspec.msgpack.encode(_here(system, payload)))).start()
+    helper(
+        "commits a change forwarded by another controller",
+        lambda: answer(msgspec.msgpack.encode(_here(system, payload))),
+    ).start()
 
 
 def _here(system: SystemPort[Surroundings], payload: bytes) -> _Came:

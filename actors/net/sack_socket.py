@@ -48,13 +48,16 @@ def serve(path: str, config: Config, signer: FrameSigner, tells_who: Callable[[]
         _make_for(Path(path).parent, signer)
         served = SackSocket(path, signer, tells_who)
     except SocketInUse:
-        log.info("sack socket left to who serves it", path=path)
+        log.info("another process already serves the auth/slurm (SACK) socket", path=path)
         return None
     except (NotASocket, NotSafe, OSError) as error:
-        advice = "make its folder for this daemon's user, or run sackd: users' commands get no token here"
-        log.warning("sack socket not served", path=path, reason=str(error), advice=advice)
+        advice = (
+            "commands on this host cannot authenticate; make the socket's directory writable for this daemon, or "
+            "run sackd"
+        )
+        log.warning("cannot create the auth/slurm (SACK) socket", path=path, reason=str(error), advice=advice)
         return None
-    log.info("sack socket served", path=path)
+    log.info("serving the auth/slurm (SACK) socket", path=path)
     return served
 
 

@@ -125,7 +125,9 @@ class Service:
         frame = decode_frame(data, is_request=True)
         if not is_supported(frame.version):
             raise Refusal(
-                "version", f"protocol version {frame.version:#x} is not spoken here", self._framer.bad_version(frame)
+                "version",
+                f"Slurm protocol version {frame.version:#x} is not supported",
+                self._framer.bad_version(frame),
             )
         if forwarded is not None:
             identity = identified(frame, forwarded.uid, forwarded.gid)
@@ -235,7 +237,9 @@ class Service:
             try:
                 return forwarder.ask(request, through_others=not exchange.is_forwarded)
             except NobodyInCharge as error:
-                log.warning("nobody is in charge", message=exchange.name, uid=identity.uid)
+                log.warning(
+                    "cannot forward the request: there is no active leader", message=exchange.name, uid=identity.uid
+                )
                 if (begun or error.begun) and find(exchange.frame.msg_type).by is By.IN_CHARGE:
                     return Answer(True)
                 return Answer(True, self._framer.return_code(exchange.frame, replies.STANDBY))
@@ -307,7 +311,7 @@ class Service:
         """What the bridge makes of a request, and after it the site's script for burst buffers."""
         if isinstance(request.function, Refused):
             self.count_refusal("not_served")
-            log.warning("request not served", message=exchange.name, uid=exchange.identity.uid)
+            log.warning("unsupported request type refused", message=exchange.name, uid=exchange.identity.uid)
         if request.stores:
             self.door.check("jobs", context.uid)
         call = request.function(exchange.record, context)

@@ -146,12 +146,12 @@ class NodeDaemon:
 
     def wait(self) -> bool:
         """Wait until somebody stops the daemon; False where its tree gives up instead, but for a shortage."""
-        take_name("waits for the end")
+        take_name("waits for a shutdown request")
         while not self._stop.wait(0.5):
             if self.system is None:
                 continue
             if self.system.whereis(ROOT) is None and not self._outlast_shortage(self.system):
-                log.error("the root supervisor gave up")
+                log.error("the root supervisor exited after too many process crashes")
                 return False
             if self._lacks_handlers:
                 self._fill_pool()
@@ -162,11 +162,15 @@ class NodeDaemon:
         shortage, self._shortage = self._shortage, None
         if shortage is None or time.monotonic() - shortage[0] > BLAMED_S:
             return False
-        log.error("out of processes or open files, serves nobody meanwhile", reason=shortage[1], retry_s=SHORTAGE_S)
+        log.error(
+            "node daemon ran out of processes or file descriptors; pausing service",
+            reason=shortage[1],
+            retry_s=SHORTAGE_S,
+        )
         if not self._stop.wait(SHORTAGE_S):
             with contextlib.suppress(OtpError, RuntimeError):  # the observer has seen why
                 system.start("supervisors.flurmd_sup:SPEC", ROOT)
-                log.info("node daemon serves again")
+                log.info("node daemon resumed service")
         return True
 
     def request_stop(self) -> None:
@@ -209,10 +213,10 @@ class NodeDaemon:
             if settings.controllers != self.system.env.settings.controllers:
                 check_not_emptied(config)
         except (ConfigError, OSError) as error:
-            log.error("reconfigure refused", reason=str(error))
+            log.error("reconfigure failed; keeping the previous configuration", reason=str(error))
             return
         if _is_of_another_key(self.system.env.authority, config):
-            log.warning("takes a restart of this node daemon", key="munge_key")
+            log.warning("restart the node daemon to apply the changed setting", key="munge_key")
         LEVELS.set(config.log_level)
         self._uses_client_ids = config.use_client_ids
         self.system.env.settings = settings
@@ -232,7 +236,7 @@ class NodeDaemon:
         asked = self._settings(config)
         for key in LASTING:
             if (now := getattr(running, key)) != (then := getattr(asked, key)):
-                log.warning("takes a restart of this node daemon", key=key, now=now, then=then)
+                log.warning("restart the node daemon to apply the changed setting", key=key, now=now, then=then)
         if asked.node_name != running.node_name:
             own = structs.replace(config.slurmd, node_name=running.node_name)
             asked = self._settings(structs.replace(config, slurmd=own))
@@ -263,7 +267,7 @@ class NodeDaemon:
         """Fill the pool of handlers whenever it starts: its children are not declared, so a restart begins empty."""
         if event.kind == "started" and event.name == POOL:
             try:
-                helper("starts the handlers", self._fill_pool).start()
+                helper("starts the request handlers", self._fill_pool).start()
             except RuntimeError:
                 self._lacks_handlers = True
         if isinstance(event.reason, Crash) and is_shortage(event.reason.exception):
@@ -278,7 +282,7 @@ class NodeDaemon:
         except OtpError as error:
             self._lacks_handlers = True
             if not self._stop.is_set():
-                log.warning("no request handler", reason=str(error))
+                log.warning("cannot start a request handler", reason=str(error))
 
 
 def _await_programs(system: System[NodeEnvironment]) -> None:
@@ -292,14 +296,14 @@ def _await_programs(system: System[NodeEnvironment]) -> None:
     with contextlib.suppress(OtpError):  # its tree has given up, or hangs
         if not is_at_work(m.STEPS):
             return
-        log.info("waits for prologs and epilogs before it stops", at_most_s=PROGRAMS_S)
+        log.info("waiting for running prologs and epilogs before stopping", at_most_s=PROGRAMS_S)
         while (now_s := time.monotonic()) < began_s + PROGRAMS_S:
             if is_at_work(m.STEPS):
                 seen_s = now_s
             elif now_s > seen_s + (REPORTS_S if is_at_work(m.REPORTER) else QUIET_S):
                 return
             time.sleep(POLL_S)
-        log.warning("prologs or epilogs still run, and the next daemon runs them again")
+        log.warning("stopping with prologs or epilogs still running; they will run again at the next start")
 
 
 def _is_of_another_key(authority: Authority, config: Config) -> bool:

@@ -87,7 +87,7 @@ class Around:
                 prolog_notes.note(self._spool_dir, run[0], environment)
             self._tell(PrologRan(*run, failure or broken, is_the_nodes_fault=failure is not None))
 
-        helper(f"prolog of job {run[0]}", work).start()
+        helper(f"runs the prolog of job {run[0]}", work).start()
 
     def prepared(self, ran: PrologRan) -> bool:
         """Take note that a prolog is over; whether the controller is to be told."""
@@ -144,7 +144,7 @@ class Around:
             failure, _ = self._run("epilog", job_id, programs.epilog, environment, programs.epilog_timeout_s)
             self._tell(EpilogRan(job_id, failure))
 
-        helper(f"epilog of job {job_id}", work).start()
+        helper(f"runs the epilog of job {job_id}", work).start()
 
     def concluded(self, ran: EpilogRan) -> None:
         """Take note that an epilog is over."""
@@ -174,13 +174,13 @@ class Around:
                         broken = str(error)
                 failure = run_all(patterns, without_options(environment), timeout_s) or failure
         except Exception as error:
-            log.exception("program crashed here", program=what, job=job_id)
+            log.exception("unexpected error while running a prolog or epilog", program=what, job=job_id)
             failure = repr(error)
         took_s = time.monotonic() - began_s
         if failure or broken:
             log.error(f"{what} failed", job=job_id, reason=failure or broken)
         elif took_s > LONG_S:
-            log.info(f"{what} took long", job=job_id, seconds=round(took_s, 1))
+            log.info(f"{what} was slow to finish", job=job_id, seconds=round(took_s, 1))
         return failure, broken
 
 

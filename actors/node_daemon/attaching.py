@@ -51,7 +51,11 @@ def attach(exchange: Exchange, system: NodeSystem) -> Response:
         except FileNotFoundError:  # the step is over by now
             return refuse(Errno.ESLURM_INVALID_JOB_ID, system)
         except OSError as error:  # it would never hear that the tasks have ended
-            log.warning("sattach not noted in the spool", step=key.name, reason=str(error))
+            log.warning(
+                "cannot record the sattach connection in the spool directory; refusing it",
+                step=key.name,
+                reason=str(error),
+            )
             is_telling = error.errno != errno.EPERM  # that is for who is not let in
             return refuse((is_telling and error.errno) or errno.EIO, system)
         pids = system.call(m.STEPS, m.Attach(key, (host, io_port), opening_for(plan, version, secret)), CALL_TIMEOUT_S)

@@ -102,7 +102,7 @@ def _proven(exchange: Exchange, system: NodeSystem) -> SbcastCredential | None:
         if authority.believes_launches:
             credential = record.cred
         elif authority.launch_key is None:
-            raise MalformedCredential("nobody signs launch credentials here")
+            raise MalformedCredential("this node has no key to verify job credentials")
         else:
             credential = open_sbcast_credential(
                 record.cred,
@@ -113,8 +113,11 @@ def _proven(exchange: Exchange, system: NodeSystem) -> SbcastCredential | None:
                 reader_uids=authority.reader_uids,
             )
         if credential.expiration < now_s or not contains(credential.nodes, settings.node_name):
-            raise ForgedCredential(f"a credential for nodes {credential.nodes} until {credential.expiration}")
+            raise ForgedCredential(
+                f"the sbcast credential has expired or is for other nodes (nodes {credential.nodes}, expiry time "
+                f"{credential.expiration})"
+            )
     except (CredentialError, HostlistError) as error:
-        log.error("sbcast credential is not genuine", uid=exchange.identity.uid, reason=str(error))
+        log.error("invalid sbcast credential; refusing the file", uid=exchange.identity.uid, reason=str(error))
         return None
     return credential

@@ -64,7 +64,7 @@ class Client:
             return
         rest = data[_sent_at_once(connection, data) :]
         if rest and not self.linger(lambda: send_all(connection, (rest,), SEND_TIMEOUT_S)):
-            raise OSError("it reads slowly, and so do too many others")
+            raise OSError("reply dropped: too many clients are reading their replies slowly")
 
     def linger(self, work: Callable[[], None]) -> bool:
         """Go on in a thread of its own, which then closes the connection; False where too many do."""
@@ -81,9 +81,9 @@ class Client:
         try:
             work()
         except OSError as error:
-            log.debug("peer gone", peer=self.peer[0], reason=str(error))
+            log.debug("client disconnected", peer=self.peer[0], reason=str(error))
         except Exception:
-            log.exception("request crashed", peer=self.peer[0])
+            log.exception("unexpected error while handling a request", peer=self.peer[0])
         finally:
             self._close()
 

@@ -43,7 +43,10 @@ from protocol.versions import Version
 REFUSED_VERSION = (Errno.SLURM_PROTOCOL_VERSION_ERROR, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
 NOT_IN_CHARGE = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
 FIRST_RETRY_S = 0.2
-NO_MANAGER = "flurmd, the job's first node, manages no steps: under slurmctld do without enable_stepmgr and --stepmgr"
+NO_MANAGER = (
+    "the job's first node runs flurmd, which does not support stepmgr; with slurmctld, do not use enable_stepmgr "
+    "or --stepmgr"
+)
 
 Address = tuple[str, int]
 
@@ -150,7 +153,7 @@ class Controllers:
                 failures.append(error)
                 continue
             if return_code(answer) in NOT_IN_CHARGE:
-                failures.append(rpc.Unreachable(f"{address[0]}:{address[1]} is not in charge"))
+                failures.append(rpc.Unreachable(f"controller {address[0]}:{address[1]} is in standby mode"))
                 continue
             self._prefer(address)
             self.heard()
@@ -164,7 +167,7 @@ class Controllers:
         try:
             site = self._send(address, request).body
         except (rpc.NoAnswer, ProtocolError) as error:
-            log.debug("controller does not say what it is", address=address, reason=str(error))
+            log.debug("cannot query the controller's version and configuration", address=address, reason=str(error))
             return
         if not isinstance(site, BuildInfoResponse):
             return
@@ -175,7 +178,7 @@ class Controllers:
         known = (each for each in Version if versions.name(each) <= (site.version or ""))
         self._version = max([spoken, *known])
         if "enable_stepmgr" in (site.slurmctld_params or "").lower():
-            log.error("jobs that begin on this node can run no steps", reason=NO_MANAGER)
+            log.error("jobs that have this node as their first node cannot run steps", reason=NO_MANAGER)
 
     def _negotiate(self, address: Address, make: Callable[[int], Record]) -> rpc.Answer:
         known, msg_type = self._version, MessageType.MESSAGE_NODE_REGISTRATION_STATUS
@@ -183,14 +186,16 @@ class Controllers:
             try:
                 answer = self._send(address, make_request(msg_type, make(version), version, self._signer, time.time()))
             except rpc.NoAnswer:
-                log.debug("controller refuses this version", address=address, version=version)
+                log.debug("controller rejected this Slurm protocol version", address=address, version=version)
                 continue
             if answer.frame.version != version or return_code(answer) in REFUSED_VERSION[:1]:
                 continue
             self._version = version
             return answer
         self._version = None
-        raise rpc.Unreachable(f"{address[0]}:{address[1]} takes no version that is spoken here")
+        raise rpc.Unreachable(
+            f"controller {address[0]}:{address[1]} accepts none of the Slurm protocol versions that this node supports"
+        )
 
     def _send(self, address: Address, request: bytes) -> rpc.Answer:
         return rpc.send(address, request, timeout_s=self.timeout_s, connect_s=self._connect_s)
@@ -210,10 +215,14 @@ def retry_delay_s(failures: int, most_s: float) -> float:
 def refusal(code: int | None) -> str:
     """What the log says of a controller's error number."""
     if code == errno.ENOENT:
-        why = "it was deleted, is not configured, or MaxNodeCount leaves no room"
-        return f"the controller answered {code}: no such node; {why}"
-    said = f"the controller answered {code}: {errno_text(code or 0)}"
-    return said + "; compare the clocks and the keys" * (code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
+        why = "the node was deleted, is not configured, or would exceed MaxNodeCount"
+        return f"the controller returned error {code}: no such node; {why}"
+    said = f"the controller returned error {code}: {errno_text(code or 0)}"
+    return (
+        said
+        + "; check that the node and the controller have synchronized clocks and the same authentication key"
+        * (code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
+    )
 
 
 def return_code(answer: rpc.Answer) -> int | None:

@@ -66,11 +66,11 @@ class Displays:
             try:
                 listener = first_free([FIRST_PORT + number for number in NUMBERS], "127.0.0.1")
             except OSError as error:
-                log.error("no display", job=job_id, reason=str(error))
+                log.error("cannot open an X11 display for the job", job=job_id, reason=str(error))
                 return
             self._open[job_id] = Display(listener.getsockname()[1] - FIRST_PORT, asked.x11_magic_cookie or ""), listener
             self._changed.notify_all()
-        helper("is a job's display", partial(self._accept, listener, job_id, uid, asked)).start()
+        helper("accepts a job's X11 connections", partial(self._accept, listener, job_id, uid, asked)).start()
 
     def of(self, job_id: int, *, waits: bool) -> Display | None:
         """A job's display; its first step may be here before the controller's word."""
@@ -95,7 +95,7 @@ class Displays:
             while True:
                 program = listener.accept()[0]
                 if local_user_of(program) == uid and own.acquire(blocking=False):
-                    helper("passes windows on", partial(serve, program)).start()
+                    helper("forwards an X11 connection", partial(serve, program)).start()
                 else:
                     program.close()
 

@@ -112,7 +112,7 @@ class FanOut:
 
     def _carry_out(self, sends: Sequence[forward.Send]) -> None:
         for send in sends:
-            helper("asks a further node", partial(self._ask, send)).start()
+            helper("forwards a request to another node", partial(self._ask, send)).start()
 
     @contextmanager
     def _connection_slot(self) -> Iterator[None]:
@@ -138,7 +138,7 @@ class FanOut:
                     limit=LARGEST_ANSWER,
                 )
         except (rpc.Unreachable, ProtocolError) as error:
-            log.warning("node not reached", node=node, reason=str(error))
+            log.warning("cannot forward the request to a node", node=node, reason=str(error))
         with self._changed:
             if answer is None:
                 sends = self._machine.failed(node, time.monotonic())
@@ -156,7 +156,7 @@ class FanOut:
     def _left_s(self) -> float:
         left_s = self._machine.deadline_s - time.monotonic()
         if left_s <= 0:
-            raise rpc.Unreachable("no time is left to ask it")
+            raise rpc.Unreachable("the request timed out before it could be forwarded to the node")
         return left_s
 
 
@@ -182,7 +182,7 @@ def addresses_of(frame: Frame, settings: Settings, authority: Authority) -> Addr
         )
         names = expand(told.node_list)
     except (CredentialError, HostlistError) as error:
-        log.warning("node addresses not believed", reason=str(error))
+        log.warning("cannot verify the node addresses in a forwarded request; ignoring them", reason=str(error))
         return settings.node_addresses
     found = {name: (at.host, at.port) for name, at in zip(names, told.node_addrs, strict=False) if at.host}
     return settings.node_addresses | found
@@ -193,7 +193,7 @@ def _named(header: Forward) -> list[str]:
     try:
         number = count(header.nodes)
         if number > forward.MAX_NODES:
-            raise HostlistError(f"{number} nodes, more than {forward.MAX_NODES}")
+            raise HostlistError(f"cannot forward a request to {number} nodes; the limit is {forward.MAX_NODES}")
         return list(dict.fromkeys(expand(header.nodes)))
     except HostlistError as error:
         raise DecodeError("frame", "forward.nodes", None, str(error)) from error

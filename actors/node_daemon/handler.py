@@ -75,9 +75,9 @@ class Handler(GenServer[NodeEnvironment]):
             else:
                 self._introduce(client, frame)
         except DecodeError as error:
-            log.warning("request undecodable", peer=arrival.peer[0], reason=str(error))
+            log.warning("cannot decode request", peer=arrival.peer[0], reason=str(error))
         except OSError as error:
-            log.debug("peer gone", peer=arrival.peer[0], reason=str(error))
+            log.debug("client disconnected", peer=arrival.peer[0], reason=str(error))
         finally:
             state.served += 1
             client.leave()
@@ -87,7 +87,7 @@ class Handler(GenServer[NodeEnvironment]):
         try:
             identity = client.identify(frame)
             record = record_in(frame)
-            log.debug("request", message=message_name(frame.msg_type), uid=identity.uid)
+            log.debug("request received", message=message_name(frame.msg_type), uid=identity.uid)
             exchange = Exchange(frame, identity, record, client.connection, client.peer[0])
             response = refused(exchange, self.system)
             if response is None:
@@ -139,7 +139,10 @@ class Handler(GenServer[NodeEnvironment]):
 
     def _introduce(self, client: Client, frame: Frame) -> None:
         """A controller that does not know us yet asks in the oldest version it has: register, then it knows."""
-        log.info("request in a version that is not spoken here", version=hex(frame.version))
+        log.info(
+            "request uses an unsupported Slurm protocol version; registering with the controller again",
+            version=hex(frame.version),
+        )
         try:
             identity = client.identify(frame)
         except CredentialError:

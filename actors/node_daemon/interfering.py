@@ -76,7 +76,10 @@ def terminate(exchange: Exchange, system: NodeSystem) -> Response:
 def keep_memory(exchange: Exchange, system: NodeSystem) -> Response:
     """slurmctld 26.05 wants a running job to have less, and lets it begin no step until it is answered."""
     record: UpdateJobMem = exchange.record
-    log.warning("the memory of a running job is not changed", job=record.step_id.job_id)
+    log.warning(
+        "ignoring a request to change a running job's memory limit, which flurmd does not support",
+        job=record.step_id.job_id,
+    )
     if record.notify_ctld:
         system.cast(m.REPORTER, reports.memory_kept(record, system.env.settings.node_name))
     return code(0)

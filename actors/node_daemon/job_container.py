@@ -40,7 +40,12 @@ def private_dirs(config: Config, conf_dir: str, node: str, host: str) -> dict[st
             raise ConfigError(str(error.strerror), file=str(path), key="BasePath", value=base) from error
     for each in folders:
         if Path(config.spool_dir_of(node, host)).is_relative_to(each):
-            raise ConfigError("jobs would not find the spool, which lies there", file=str(path), key="Dirs", value=each)
+            raise ConfigError(
+                "this directory contains the spool directory, which a private mount would hide from jobs",
+                file=str(path),
+                key="Dirs",
+                value=each,
+            )
     return {each: base if base and each != _SHARED_MEMORY else each for each in folders}
 
 

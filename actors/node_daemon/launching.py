@@ -81,7 +81,7 @@ def launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
     try:
         spec = msgspec.structs.replace(spec, sight=sight_of(settings.equipment, credential.job_gres_list, spec.node_id))
     except CardsDiffer as error:
-        log.error("launch refused", job=job_id, reason=str(error))
+        log.error("job launch refused", job=job_id, reason=str(error))
         return code(Errno.ESLURM_INVALID_GRES)
     allocated_s = credential.ctime or int(time.time())
     facts = facts_of(credential, record, settings, record.cred_version or exchange.frame.version)
@@ -104,14 +104,16 @@ def proven(
     try:
         if credential.token is not None or isinstance(key, TokenKey) or (credential.signature and key):
             if key is None:
-                raise MalformedCredential("a token, but nobody signs launch credentials here")
+                raise MalformedCredential("this node has no key to verify job credentials")
             body = open_launch_credential(
                 credential, version, key, time.time(), reader_uids=system.env.authority.reader_uids
             )
         if job_id not in (0, body.step_id.job_id):
-            raise ForgedCredential(f"a launch credential of job {body.step_id.job_id} for job {job_id}")
+            raise ForgedCredential(
+                f"the launch credential is for job {body.step_id.job_id}, but the request is for job {job_id}"
+            )
     except CredentialError as error:
-        log.error("launch credential is not genuine", message=exchange.frame.msg_type, reason=str(error))
+        log.error("invalid launch credential; refusing the launch", message=exchange.frame.msg_type, reason=str(error))
         return None
     return body
 
@@ -134,7 +136,7 @@ def _extern_step(credential: CredentialBody, system: NodeSystem) -> ExternSpec |
     try:
         spec = extern_spec(credential, hosts.index(settings.node_name), settings.core_cpus, settings.equipment)
     except CardsDiffer as error:
-        log.error("no extern step", job=credential.step_id.job_id, reason=str(error))
+        log.error("cannot create the job's extern step", job=credential.step_id.job_id, reason=str(error))
         return None
     return msgspec.structs.replace(spec, display=system.env.displays.of(spec.job_id, waits=False))
 

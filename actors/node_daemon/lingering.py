@@ -59,7 +59,7 @@ class Lingering:
                 return False
             self._under_way[uid] += 1
         try:
-            helper("an exchange that lasts", lambda: self._run(uid, work)).start()
+            helper("handles a long-running request", lambda: self._run(uid, work)).start()
         except RuntimeError:  # the machine has no thread for it
             self._end(uid)
             return False

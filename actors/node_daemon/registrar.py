@@ -120,25 +120,28 @@ class Registrar(GenServer[NodeEnvironment]):
                 return
             found = left_out(state.settings, answer.partition_array)
         except (rpc.Unreachable, ProtocolError, HostlistError) as error:
-            log.debug("partitions not looked at", reason=str(error))
+            log.debug("cannot check this node's partitions with the controller", reason=str(error))
             return
         for name, why in found.items():
             if state.left_out.get(name) != why:
-                log.warning("this node is not in a partition that it names", partition=name, reason=why)
+                log.warning("node was not added to a partition that it requested", partition=name, reason=why)
         state.left_out = found
 
     def _look_at_programs(self, state: State) -> None:
         try:
             site = state.controllers.call(MessageType.REQUEST_BUILD_INFO, LastUpdate()).body
         except (rpc.Unreachable, ProtocolError) as error:
-            log.debug("programs not looked at", reason=str(error))
+            log.debug(
+                "cannot query the controller for the configured prolog, epilog and other site programs",
+                reason=str(error),
+            )
             return
         state.compared = state.settings
         if isinstance(site, BuildInfoResponse) and (keys := programs_named(site)):
             log.warning(
-                "the site's programs do not run on this node, which has no slurm.conf",
+                "prolog, epilog and other site programs will not run, because this node has no slurm.conf",
                 keys=",".join(keys),
-                remedy="name a copy as slurm_conf in its flurm.toml, or start it as `flurm slurmd --conf-server HOST`",
+                remedy="set slurm_conf in the node's flurm.toml, or run `flurm slurmd --conf-server HOST`",
             )
 
     def _register(self, state: State) -> None:
@@ -167,14 +170,22 @@ class Registrar(GenServer[NodeEnvironment]):
         code = answer.body.return_code if isinstance(answer.body, ReturnCodeText) else return_code(answer)
         if code == Errno.ESLURM_DUPLICATE_JOB_ID and state.unheard:
             if lost := _left_over(steps, answer):
-                log.warning("another machine is this node now: what it has lost here is ended", steps=len(lost))
+                log.warning(
+                    "another host has registered under this node name; terminating the stale job steps on this host",
+                    steps=len(lost),
+                )
                 self.cast(m.STEPS, m.Disowned(lost))
         elif code:
             self._retry_later(refusal(code), state)
             return
         if not state.registered or state.failures:
             address, version = state.controllers.addresses[0], state.controllers.version
-            log.info("registered", controller=f"{address[0]}:{address[1]}", version=hex(version), jobs=len(steps))
+            log.info(
+                "registered with the controller",
+                controller=f"{address[0]}:{address[1]}",
+                version=hex(version),
+                jobs=len(steps),
+            )
         if state.joins and state.settings.partitions:
             self.send_after(SETTLED_S, PARTITIONS)
         if not state.settings.programs.slurm_conf and state.compared is not state.settings:
@@ -185,7 +196,7 @@ class Registrar(GenServer[NodeEnvironment]):
     def _retry_later(self, reason: str, state: State) -> None:
         state.failures += 1
         delay_s = retry_delay_s(state.failures, LAST_RETRY_S)
-        log.warning("not registered", reason=reason, retry_s=round(delay_s, 1))
+        log.warning("node registration failed; will retry", reason=reason, retry_s=round(delay_s, 1))
         state.retry = self.send_after(delay_s, REGISTER)
 
     def format_status(self, state: State) -> Any:

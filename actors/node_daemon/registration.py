@@ -102,9 +102,9 @@ def left_out(settings: Settings, partitions: Iterable[PartitionInfo]) -> dict[st
     why: dict[str, str] = {}
     for name in settings.partitions:
         if name not in known:
-            why[name] = "the controller knows no such partition"
+            why[name] = "the partition does not exist on the controller"
         elif settings.node_name not in expand(known[name]):
-            why[name] = "the controller goes by its own configuration, which does not have this node there"
+            why[name] = "the controller's configuration does not list this node in the partition"
     return why
 
 

@@ -75,7 +75,7 @@ class Reporter(GenServer[NodeEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        senders = pool("delivers reports", SENDERS)
+        senders = pool("sends job status reports to the controller", SENDERS)
         return Ok(State(self.system.env.controllers, senders), continue_="ask")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
@@ -124,7 +124,7 @@ class Reporter(GenServer[NodeEnvironment]):
         line = state.waiting[job_id]
         report = line.popleft()
         state.failed.pop(job_id, None)
-        log.debug("reported", job=job_id, report=report.name)
+        log.debug("job status reported to the controller", job=job_id, report=report.name)
         if report.done is not None:
             self.cast(m.STEPS, report.done)
         if line:
@@ -136,14 +136,21 @@ class Reporter(GenServer[NodeEnvironment]):
         line = state.waiting[job_id]
         refused = line.popleft()
         assert refused.otherwise is not None
-        log.info("report refused, another takes its place", job=job_id, report=refused.name, reason=reason)
+        log.info(
+            "controller refused a job status report; sending the fallback request",
+            job=job_id,
+            report=refused.name,
+            reason=reason,
+        )
         line.appendleft(refused.otherwise)
         self._send(job_id, state)
 
     def _retry_later(self, job_id: int, reason: str, state: State) -> None:
         attempts = state.failed[job_id] = state.failed.get(job_id, 0) + 1
         delay_s = retry_delay_s(attempts, LAST_RETRY_S)
-        log.warning("report not delivered", job=job_id, reason=reason, retry_s=delay_s)
+        log.warning(
+            "cannot report job status to the controller; will retry", job=job_id, reason=reason, retry_s=delay_s
+        )
         self.send_after(delay_s, ("retry", job_id))
 
 
@@ -158,7 +165,9 @@ def deliver(report: m.Report, controllers: Controllers, tree: Tree) -> Delivered
     except (rpc.Unreachable, ProtocolError) as error:
         return Delivered(report.job_id, False, str(error))
     except Exception as error:
-        log.exception("report crashed", job=report.job_id, report=report.name)
+        log.exception(
+            "unexpected error while reporting job status to the controller", job=report.job_id, report=report.name
+        )
         return Delivered(report.job_id, False, repr(error))
     code = return_code(answer)
     reason = refusal(code)

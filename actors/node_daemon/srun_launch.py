@@ -90,7 +90,7 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
     except CpuBindError as error:
         raise _MissingError(Errno.ESLURMD_CPU_BIND_ERROR, str(error)) from error
     except (DecodeError, HostlistError) as error:
-        log.warning("step refused", job=credential.step_id.job_id, reason=str(error))
+        log.warning("invalid step launch request refused", job=credential.step_id.job_id, reason=str(error))
         return Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
     if len(spec.task_ids) > settings.most_tasks:
         return Errno.ESLURM_BAD_TASK_COUNT
@@ -147,7 +147,7 @@ def _proven(exchange: Exchange, system: NodeSystem) -> CredentialBody | None:
     if exchange.credential is None:
         try:
             if authority.launch_key is None:
-                raise MalformedCredential("nobody signs launch credentials here")
+                raise MalformedCredential("this node has no key to verify job credentials")
             exchange.credential = open_launch_credential(
                 record.cred,
                 record.cred_version or exchange.frame.version,
@@ -157,7 +157,7 @@ def _proven(exchange: Exchange, system: NodeSystem) -> CredentialBody | None:
                 reader_uids=authority.reader_uids,
             )
         except CredentialError as error:
-            log.error("launch credential is not genuine", uid=exchange.identity.uid, reason=str(error))
+            log.error("invalid launch credential; refusing the launch", uid=exchange.identity.uid, reason=str(error))
     return exchange.credential
 
 
@@ -182,12 +182,18 @@ class _MissingError(Exception):
 def _check_wishes(record: LaunchTasks) -> None:
     """No step runs without what it wants to run with. Raises _MissingError."""
     if (mpi := srun_from_wire.mpi_of(record)) not in ("none", "pmi2", "pmix"):
-        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no mpi/{mpi}: use --mpi=pmix or pmi2")
+        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd does not support mpi/{mpi}: use --mpi=pmix or pmi2")
     if mpi == "pmix" and sum(map(len, record.het_job_tids or ())) > record.ntasks:
         way_out = "--mpi=pmi2 or none" if record.step_id.step_het_comp == NO_VAL else "--multi-prog, or --mpi=none"
-        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no PMIx across parts: use {way_out}")
+        raise _MissingError(
+            Errno.ESLURM_NOT_SUPPORTED,
+            f"flurmd does not support PMIx across heterogeneous job components: use {way_out}",
+        )
     if record.flags & LaunchFlag.WAIT_FOR_CHILDREN:
-        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, "flurmd has no --wait-for-children: let the task wait for them")
+        raise _MissingError(
+            Errno.ESLURM_NOT_SUPPORTED,
+            "flurmd does not support --wait-for-children: make the task wait for its child processes",
+        )
 
 
 def host_of(exchange: Exchange) -> str:

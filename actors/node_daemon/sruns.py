@@ -175,7 +175,7 @@ class Sruns(GenServer[NodeEnvironment]):
             line.is_being_told = True
             state.under_way[line.share] += 1
             told, srun, uid, system, pid = line.waiting[0], line.srun, line.uid, self.system, self.pid
-            helper("tells an srun", lambda: system.info(pid, _tell(key, told, srun, uid, system))).start()
+            helper("sends task status to srun", lambda: system.info(pid, _tell(key, told, srun, uid, system))).start()
 
     def _told(self, told: Told, state: State) -> None:
         """Go on with the next thing, or with the same later where srun is silent."""
@@ -225,7 +225,7 @@ def _send(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem, c
     except rpc.NoAnswer:
         pass  # it has taken the message
     except (rpc.Unreachable, ProtocolError, KeyError) as error:
-        log.info("srun not told", step=told.key.name, reason=str(error))
+        log.info("cannot send task status to srun", step=told.key.name, reason=str(error))
         is_gone = isinstance(error.__cause__, ConnectionRefusedError) or isinstance(error, KeyError)
         return Outcome.GONE if is_gone else Outcome.SILENT
     return Outcome.HEARD

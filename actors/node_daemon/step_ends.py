@@ -52,7 +52,7 @@ def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
         return m.Fate.GONE
     job.end = request
     if job.running:
-        log.info("ending job", job=request.job_id, grace_s=request.grace_s, reason=request.reason)
+        log.info("terminating job", job=request.job_id, grace_s=request.grace_s, reason=request.reason)
         state.launcher.terminate(request.job_id, request.grace_s, request.reason)
     else:
         conclude(steps, request.job_id, state)
@@ -76,7 +76,7 @@ def ended(steps: Process, event: StepEnded | StepFailedToStart, state: State) ->
         steps.send_after(SRUN_WAITS_S, ("release", event.key))
     end = job.unacknowledged[event.key] = m.Ended(event, _leaves_nothing(steps, event, job))
     if isinstance(event, StepFailedToStart):
-        log.info("step not begun", step=event.key.name, stage=event.stage, reason=event.error)
+        log.info("job step failed to start", step=event.key.name, stage=event.stage, reason=event.error)
     log.info("job ended", job=event.key.job_id, wait_status=event.wait_status, slurm_rc=event.slurm_rc)
     _report_end(steps, end, state)
     if isinstance(event, StepEnded) and event.unkillable:
@@ -242,7 +242,11 @@ def _mark_as_reported(key: StepKey, state: State) -> None:
     try:
         (Path(state.settings.spool_dir) / key.name / REPORTED).touch()
     except OSError as error:
-        log.warning("report not noted in the spool", step=key.name, reason=str(error))
+        log.warning(
+            "cannot record in the spool directory that the step's completion was reported",
+            step=key.name,
+            reason=str(error),
+        )
 
 
 def _remember(table: OrderedDict, key: Any, value: Any) -> None:

@@ -42,7 +42,7 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
     repeated = Errno.ESLURMD_CREDENTIAL_REPLAYED if spec.key.is_sruns else 0
     _forget_namesake(spec.key, spec.start_s, state)
     if spec.key in state.over:
-        log.info("launch of a job that is over here", job=spec.job_id)
+        log.info("ignoring a launch request for a job that has already finished on this node", job=spec.job_id)
         return repeated
     if request.allocated_s <= _revoked_s(spec.job_id, spec.restart_count, state):
         return Errno.ESLURMD_CREDENTIAL_REVOKED
@@ -57,15 +57,15 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
             spec, _step_programs(settings), prolog=prolog, propagation=settings.programs.propagation
         )
     except LaunchRefusedError as error:
-        log.error("launch refused", job=spec.job_id, reason=str(error))
+        log.error("job launch refused", job=spec.job_id, reason=str(error))
         return error.slurm_rc
     except OSError as error:
-        log.error("launch failed", job=spec.job_id, reason=str(error))
+        log.error("job launch failed", job=spec.job_id, reason=str(error))
         return _failed(steps, spec.key, error, state)
     if not fresh and (ending := state.jobs.get(spec.job_id)) and ending.ending and spec.key.is_batch:
         return Errno.ESLURMD_CREDENTIAL_REVOKED  # made after that end, so of a namesake: it is sent again
     if not fresh:
-        log.info("launch repeated", job=spec.job_id)
+        log.info("ignoring a duplicate job launch request", job=spec.job_id)
         return repeated
     job = state.jobs.setdefault(spec.job_id, Job(spec.uid))
     job.uid, job.end, job.epilog_rc = spec.uid, None, None
@@ -131,7 +131,7 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
         def ask() -> None:
             system.info(pid, Asked(ran, script, is_lost=wanted.has_this_node(ran.job_id, system) is False))
 
-        helper(f"asks about job {ran.job_id}", ask).start()
+        helper(f"asks the controller whether job {ran.job_id} is still allocated this node", ask).start()
     else:
         _go_on(steps, ran, state)
 
@@ -140,11 +140,19 @@ def asked(steps: Process, word: Asked, state: State) -> None:
     """A script whose job has lost this node does not begin, and no controller hears of it: it may run elsewhere."""
     job = state.jobs.get(word.ran.job_id)
     if word.is_lost and job is not None and word.script in job.waiting and not job.ending:
-        log.warning("late launch not begun", job=word.ran.job_id, reason="not here any more")
+        log.warning(
+            "discarding a delayed job launch request",
+            job=word.ran.job_id,
+            reason="the job is no longer allocated this node",
+        )
         job.waiting.discard(word.script)
         job.disowned.add(word.script)
         refused = state.launcher.refuse(
-            word.script, "its job has lost this node", wait_status=int(signal.SIGTERM), slurm_rc=0, stage=PROLOG_STAGE
+            word.script,
+            "the job is no longer allocated this node",
+            wait_status=int(signal.SIGTERM),
+            slurm_rc=0,
+            stage=PROLOG_STAGE,
         )
         step_ends.ended(steps, refused, state)
     _go_on(steps, word.ran, state)
@@ -179,11 +187,11 @@ def _go_on(steps: Process, ran: PrologRan, state: State) -> None:
             state.launcher.begin(key)
             state.untold.answer(key, 0)
         else:
-            error = ran.failure or "ended before its prolog was over"
+            error = ran.failure or "the step was terminated before the job's prolog finished"
             ended = 0 if key.step_id == EXTERN_STEP else int(signal.SIGTERM)  # that one only ever ends with its job
             status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (ended, 0)
             if failed and key.is_batch:  # without the reason, which may hold what the site's program printed
-                state.launcher.complain(key, f"the job did not begin: its prolog failed on {state.settings.node_name}")
+                state.launcher.complain(key, f"the job did not start: its prolog failed on {state.settings.node_name}")
             if key.is_sruns:  # its srun hears that now, or later where it has had its answer
                 # Of a job that is ending too: another node's prolog may have failed sooner.
                 rc = int(Errno.ESLURMD_CREDENTIAL_REVOKED if ran.failure is None else Errno.ESLURMD_PROLOG_FAILED)

@@ -206,7 +206,7 @@ class Steps(GenServer[NodeEnvironment]):
             else:
                 job.unacknowledged[found.key] = m.Ended(found.event)
         if state.jobs:
-            log.info("recovered jobs", jobs=len(state.jobs))
+            log.info("recovered jobs from the spool directory", jobs=len(state.jobs))
 
     def _died_with_the_node(
         self, left: Sequence[RunningStep | FinishedStep | WaitingStep], state: State

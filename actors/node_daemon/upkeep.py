@@ -49,9 +49,9 @@ class Upkeep:
         """Start the RebootProgram, with the daemon's own environment and the features wanted afterwards, if any."""
         programs = self._settings().programs
         if not programs.reboot:
-            log.error("reboot asked for, but there is no RebootProgram")
+            log.error("cannot reboot the node: RebootProgram is not set")
             return
-        log.info("reboot asked for", program=programs.reboot, features=features)
+        log.info("reboot requested; running RebootProgram", program=programs.reboot, features=features)
         helper("reboots the node", partial(_reboot, programs.reboot, features, programs.slurm_conf)).start()
 
 

@@ -53,7 +53,13 @@ def begin(request: m.Launch | m.Prepare, job_id: int, exchange: Exchange, system
     def act_on(word: bool | None) -> int:
         if word:
             return within(CALL_TIMEOUT_S)
-        log.warning("late launch not begun", job=job_id, reason="nobody waits" if word is None else "not here any more")
+        log.warning(
+            "discarding a delayed job launch request",
+            job=job_id,
+            reason="no controller confirmed that the job is still allocated this node"
+            if word is None
+            else "the job is no longer allocated this node",
+        )
         is_script = isinstance(request, m.Launch) and request.spec.key.is_batch
         return 0 if is_script else Errno.ESLURMD_CREDENTIAL_REVOKED  # slurmctld ends the job of a refused one, anywhere
 
@@ -62,14 +68,14 @@ def begin(request: m.Launch | m.Prepare, job_id: int, exchange: Exchange, system
             if act_on(_word_at_last(job_id, system)) and isinstance(request, m.Prepare):
                 system.env.displays.close(job_id)
         except OtpError as error:
-            log.error("launch failed", job=job_id, reason=str(error))
+            log.error("job launch failed", job=job_id, reason=str(error))
 
     connection = exchange.connection
     if not has_hung_up(connection) and (number := within(FRESH_S - unanswered_s(connection))) != TOO_SLOW:
         return number
     word = has_this_node(job_id, system)
     if word is None and has_hung_up(connection):
-        helper(f"asks about job {job_id}", keep).start()
+        helper(f"asks the controller whether job {job_id} is still allocated this node", keep).start()
         return 0
     return act_on(word is not False)
 
@@ -82,7 +88,7 @@ def has_this_node(job_id: int, system: NodeSystem) -> bool | None:
         if isinstance(answer.body, Allocation):
             return system.env.settings.node_name in expand(answer.body.node_list or "")
     except (rpc.Unreachable, ProtocolError, HostlistError) as error:
-        log.info("no word on a late launch", job=job_id, reason=str(error))
+        log.info("cannot ask the controller whether a delayed job launch is still valid", job=job_id, reason=str(error))
         return None
     return False if return_code(answer) in _RUNS_NOWHERE else None
 
@@ -96,14 +102,16 @@ def part_on_this_node(job_id: int, system: NodeSystem) -> int | None:
             here = (part for part in answer.body.msg if contains(part.node_list or "", system.env.settings.node_name))
             return next((part.job_id or part.step_id.job_id for part in here), NO_PART)
     except (rpc.Unreachable, ProtocolError, HostlistError) as error:
-        log.error("no word on the parts of a job", job=job_id, reason=str(error))
+        log.error("cannot get the components of a heterogeneous job from the controller", job=job_id, reason=str(error))
         return None
     number = return_code(answer)
     if number == Errno.ESLURM_NOT_HET_JOB_LEADER:
         return job_id
     if number in _RUNS_NOWHERE:
         return NO_PART
-    log.error("no word on the parts of a job", job=job_id, reason=refusal(number))
+    log.error(
+        "cannot get the components of a heterogeneous job from the controller", job=job_id, reason=refusal(number)
+    )
     return None
 
 

@@ -127,14 +127,14 @@ def called(call: dict[str, Any], files: dict[str, str], answer: Answer) -> dict[
     try:
         failed = int(float(_text(code))) != 0
     except (ValueError, OverflowError):
-        raise Unusable("it has returned no number") from None
+        raise Unusable("the burst_buffer.lua function did not return a numeric status") from None
     if isinstance(text, bool) or not isinstance(text, bytes | int | float | None):
-        raise Unusable("its second result is no text")
+        raise Unusable("the second return value of the burst_buffer.lua function is not a string")
     ctypes.CDLL(None).fflush(None)  # the script need not have closed it
     with Path(files["path_file"]).open("rb") as file:
         paths = file.read(MOST_PATHS + 1)
     if len(paths) > MOST_PATHS:
-        raise Unusable(f"its path file has more than {MOST_PATHS} bytes")
+        raise Unusable(f"the path file written by burst_buffer.lua is larger than {MOST_PATHS} bytes")
     return {"failed": failed, "text": None if text is None else _text(text)[:MOST_RETURNED], "path_file": _text(paths)}
 
 

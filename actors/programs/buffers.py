@@ -42,7 +42,7 @@ def check(config: Config) -> None:
     except OSError as error:
         file = config.slurm_conf or config.source or "defaults"
         raise ConfigError(
-            f"a script that can be run: {error}", file=file, key="BurstBufferType", value=PLUGIN
+            f"cannot run the burst buffer script: {error}", file=file, key="BurstBufferType", value=PLUGIN
         ) from error
 
 
@@ -90,5 +90,7 @@ def answered(function: str, job_id: int | None, answer: str, status: int, error:
     if "failed" in last:
         return Answered(last["failed"], last.get("text"), last.get("path_file", "")), True
     code, signal_number = exit_parts(status)
-    ended = f"it was ended by signal {signal_number}" if signal_number else f"it has exited with {code}"
+    ended = (
+        f"the script was killed by signal {signal_number}" if signal_number else f"the script exited with status {code}"
+    )
     return Answered(True, last.get("error") or error or ended), False

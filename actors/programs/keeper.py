@@ -129,10 +129,10 @@ class Keeper:
         now_s = time.monotonic()
         for running in [each for each in self._running.values() if each.until_s <= now_s]:
             if running.error is None:
-                running.error, running.until_s = "its time was up, it was killed", now_s + DYING_S
+                running.error, running.until_s = "the program timed out and was killed", now_s + DYING_S
                 running.kill()
             else:
-                running.error = "its time was up, and it cannot be killed"
+                running.error = "the program timed out and cannot be killed"
                 self._over(running, -signal.SIGKILL)
 
     def _read_orders(self) -> bool:

@@ -22,7 +22,7 @@ __all__ = ["PrimaryPrograms"]
 LIMIT_S = 300.0
 LEAVING_S = 10.0
 """So long a controller that ends waits for them."""
-WORK = "program for the lead"
+WORK = "running SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg"
 
 log = structlog.get_logger(__name__)
 
@@ -44,7 +44,9 @@ class PrimaryPrograms:
             self._leads = leads
             if not self._is_working and self._program(leads=leads):
                 self._is_working = True
-                helper("tells this host whether it leads", lambda: self._work(leads=leads)).start()
+                helper(
+                    "runs SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg", lambda: self._work(leads=leads)
+                ).start()
 
     def close(self) -> None:
         """The controller ends, and leads no more."""
@@ -53,7 +55,10 @@ class PrimaryPrograms:
                 self.tell(leads=False)
             self._is_closed = True
             if not self._changed.wait_for(lambda: not self._is_working, LEAVING_S):
-                log.warning("the program for the lead is not waited for", waited_s=LEAVING_S)
+                log.warning(
+                    "SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg is still running; stopping anyway",
+                    waited_s=LEAVING_S,
+                )
 
     def _program(self, *, leads: bool) -> str | None:
         config = self._config()
@@ -80,5 +85,5 @@ class PrimaryPrograms:
         except RuntimeError as error:  # no thread was to be had
             fault = f"{program} cannot be run: {error}"
         if fault:
-            log.error("program failed", program=program, reason=fault)
+            log.error("site-configured program failed", program=program, reason=fault)
             self._failures.tell(WORK, fault)

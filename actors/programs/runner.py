@@ -87,8 +87,8 @@ class Keeper:
             [sys.executable, "-P", "-S", str(_KEEPER)], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
             env=interpreter_environment() | {"LC_ALL": "C.UTF-8"}, start_new_session=True,
         )  # fmt: skip
-        helper("tells the keeper of programs what to run", self._write).start()
-        helper("hears from the keeper of programs", self._read).start()
+        helper("sends commands to the script runner process", self._write).start()
+        helper("reads results from the script runner process", self._read).start()
 
     def begin(self, order: dict[str, Any]) -> None:
         """Run a program."""
@@ -110,7 +110,7 @@ class Keeper:
                 self._process.stdin.flush()
             self._process.stdin.close()
         except OSError as error:
-            log.debug("the keeper of programs hears nothing more", reason=str(error))
+            log.debug("cannot write to the script runner process", reason=str(error))
 
     def _read(self) -> None:
         assert self._process.stdout is not None
@@ -182,7 +182,12 @@ class Programs:
         if run.kind == MAIL and run.arguments:
             words = mail.words_for(run.arguments)
             if words is None:
-                self._tell(Ended(run.id, error=f"{run.arguments[-1]!r} is neither a user nor an address"))
+                self._tell(
+                    Ended(
+                        run.id,
+                        error=f"mail recipient {run.arguments[-1]!r} is neither a user name nor an email address",
+                    )
+                )
                 return
             run = msgspec.structs.replace(run, arguments=words)
         assert self._keeper is not None
@@ -240,7 +245,9 @@ class Programs:
         """A keeper has ended without being told to: what ran in it waits to begin again, in a new one."""
         if self._keeper is None or gone.number != self._keepers:
             return
-        log.error("the keeper of programs has ended; what ran begins again", programs=len(self._running))
+        log.error(
+            "script runner process exited; restarting the programs that it was running", programs=len(self._running)
+        )
         self._keeper = None
         for number in sorted(self._running, reverse=True):
             self._waiting[_line(self._running[number][0])].appendleft(number)
@@ -262,7 +269,9 @@ class Programs:
             try:
                 self._keeper = self._make_keeper(self._keepers, self._tell)
             except OSError as error:
-                log.error("programs cannot be run: no process for their keeper", reason=str(error))
+                log.error(
+                    "cannot start the script runner process; site-configured programs cannot run", reason=str(error)
+                )
         return self._keeper is not None
 
 
@@ -278,6 +287,6 @@ def _log_end(run: ProgramRun, place: int, ended: Ended) -> None:
         "status": ended.status,
     }  # fmt: skip
     if ended.status or ended.error is not None:
-        log.error("program failed", reason=ended.error, printed=ended.output, **about)
+        log.error("site-configured program failed", reason=ended.error, printed=ended.output, **about)
     else:
-        log.debug("program ended", **about)
+        log.debug("site-configured program finished", **about)

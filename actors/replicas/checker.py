@@ -36,7 +36,7 @@ class ReplicaChecker(GenServer[ControllerEnvironment]):
 
     def handle_info(self, message: Any, state: None) -> NoReply:
         if message == CHECK:
-            self.system.beside(self._run_round, "compares state digests")
+            self.system.beside(self._run_round, "compares state checksums with other controllers")
         elif isinstance(message, RoundEnded):
             self.send_after(INTERVAL_S, CHECK)
             if message.error is not None:

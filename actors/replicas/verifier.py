@@ -161,7 +161,11 @@ class ReplicaVerifier:
                 log.error("state repair failed", source=source, reason=str(error))
                 self._env.failures.tell("state repair", str(error))
                 continue
-            log.warning("diverged state replaced", source=source, previous_files=str(kept))
+            log.warning(
+                "replaced this controller's diverged state with a copy from another controller",
+                source=source,
+                previous_files=str(kept),
+            )
             self._sample, self._digests, self._needs_repair = None, {}, False
             self._digester.reset()
             self.repairs += 1

@@ -21,7 +21,7 @@ from flurm.threads import APPLICATION, helper
 
 __all__ = ["Export", "Unwanted"]
 
-WORK = "export of spans"
+WORK = "exporting trace spans"
 MOST_OF_JOBS, MOST_OTHERS, AT_ONCE = 50_000, 5_000, 500
 EVERY_S, AGAIN_S, LAST_S = 0.5, 5.0, 1.0
 REST_S = 0.1
@@ -47,7 +47,7 @@ class Export:
         self._guard, self._closed = threading.Lock(), threading.Event()
         self._is_away = False
         self.sent = self.dropped = 0
-        self._thread = helper("sends spans to the collector", self._work, owner=APPLICATION)
+        self._thread = helper("sends trace spans to the OpenTelemetry collector", self._work, owner=APPLICATION)
         self._thread.start()
 
     def add(self, spans: Sequence[Span]) -> None:
@@ -65,7 +65,7 @@ class Export:
                 if self._env.published.in_charge:
                     self._keep(traced)
         except Exception as error:  # the state manager of every controller would die of it
-            log.exception("a change is missing from the traces")
+            log.exception("cannot create trace spans for a state change")
             self._env.failures.tell(WORK, in_words(error))
         self._commands += 1
         if self._commands % TIDY_EVERY == 0:
@@ -106,12 +106,16 @@ class Export:
         except OSError as error:
             self._env.failures.tell(WORK, str(error))
             if not self._is_away:
-                log.warning("the collector takes no spans", reason=str(error), again_s=AGAIN_S)
+                log.warning(
+                    "cannot send trace spans to the OpenTelemetry collector; will retry",
+                    reason=str(error),
+                    again_s=AGAIN_S,
+                )
             self._is_away = True
             return False
         except Exception as error:
             self._env.failures.tell(WORK, str(error))
-            log.error("spans are lost", spans=len(batch), reason=str(error))
+            log.error("trace export failed; dropping spans", spans=len(batch), reason=str(error))
             with self._guard:
                 self.dropped += len(batch)
         else:

@@ -49,12 +49,16 @@ class Collector:
         try:
             status = self._post(request.SerializeToString())
         except (OSError, http.client.HTTPException) as error:
-            raise OSError(f"{self._url.netloc}: {error}; is a collector there that takes OTLP over HTTP?") from error
+            raise OSError(
+                f"{self._url.netloc}: {error}; check that a collector accepts OTLP over HTTP at this address"
+            ) from error
         except ValueError:  # its words would show the password
             raise Unwanted(f"{HEADERS}: expected NAME=VALUE,NAME=VALUE") from None
         if status >= HTTPStatus.MULTIPLE_CHOICES:
             is_for_now = status == HTTPStatus.TOO_MANY_REQUESTS or status > HTTPStatus.NOT_IMPLEMENTED
-            raise (OSError if is_for_now else Unwanted)(f"{self._url.netloc} answers HTTP {status} at {self._path}")
+            raise (OSError if is_for_now else Unwanted)(
+                f"trace collector {self._url.netloc} returned HTTP {status} for {self._path}"
+            )
 
     def _post(self, body: bytes) -> int:
         kind = http.client.HTTPSConnection if self._url.scheme == "https" else http.client.HTTPConnection

@@ -85,7 +85,9 @@ class Books:
     @property
     def long_work(self) -> str | None:
         """The work, of any length, for which everybody has to wait now."""
-        return self._restoring or ("the history is being copied from another controller" if self.has_gap else None)
+        return self._restoring or (
+            "the accounting history is being copied from another controller" if self.has_gap else None
+        )
 
     @property
     def fault(self) -> str | None:
@@ -109,7 +111,10 @@ class Books:
     @contextmanager
     def _alone(self) -> Iterator[None]:
         if self.is_closed or not self._turn.acquire(timeout=PATIENCE_S):
-            raise Away(self.long_work or "it is busy: somebody may hold a lock on it, or it hangs")
+            raise Away(
+                self.long_work
+                or "the accounting database is busy: it may be locked by another process, or unresponsive"
+            )
         is_outermost, self._busy_since_s = self._busy_since_s is None, time.monotonic()
         try:
             yield
@@ -195,7 +200,9 @@ class Books:
         is_empty = not position_of(database, self._cluster)
         try:
             for done, file in enumerate(files):
-                self._restoring = f"the history is being read in from the backup ({100 * done // len(files)} % so far)"
+                self._restoring = (
+                    f"the accounting history is being restored from the backup ({100 * done // len(files)} % so far)"
+                )
                 page = msgspec.msgpack.decode(file.read_bytes(), type=pages.Page)
                 pages.load(
                     database, page if is_empty else pages.without_what_is_outdated(database, page), is_all=is_empty
@@ -203,7 +210,7 @@ class Books:
                 file.unlink()
         finally:
             self._restoring = None
-        log.info("history read in from the backup")
+        log.info("accounting history restored from the backup")
 
     def current(self) -> Database:
         """With all that has been reported by now."""
@@ -241,7 +248,7 @@ class Books:
         if self.is_restored:
             with self._alone():
                 database = self.current()
-                self._restoring = "the history is being compared with the jobs that the cluster has now"
+                self._restoring = "the restored accounting history is being reconciled with the cluster's current jobs"
                 try:
                     take_census(database)
                 finally:
@@ -271,7 +278,7 @@ class Books:
 
     def _put_aside(self, name: str, content: bytes, reason: str) -> None:
         write_atomically(file := make_directory(self.directory / "refused") / name, [content])
-        log.error("the database refuses a report", kept_in=str(file), reason=reason)
+        log.error("accounting database rejected a record; saving it to a file", kept_in=str(file), reason=reason)
 
     def add_up(self, now_s: int) -> bool:
         """Some of the usage that is due; False where none is."""
@@ -288,7 +295,7 @@ class Books:
                 self.current(), ages, Path(archive_dir or self.directory / "archive"), now_s, [*clusters]
             )
         except StorageError as error:
-            raise Away(f"nothing is purged until it can be archived: {error}") from error
+            raise Away(f"cannot archive old accounting records, so they are not purged: {error}") from error
 
     def pages(self) -> Iterator[bytes]:
         """All of the history, for a backup; nothing of a database that has backups of its own."""

@@ -28,7 +28,7 @@ MIN_FREE_BYTES = 1 << 20
 def check_history(report: Report, url: str | None) -> None:
     """Add the findings about accounting to the report of a state directory. `url` is the `accounting_url`."""
     progress = threading.Event()
-    result = begun("checks the history", lambda: _check(report, url, progress.set))
+    result = begun("checks the accounting history", lambda: _check(report, url, progress.set))
     while not wait([result], STALL_TIMEOUT_S).done:
         if not progress.is_set():
             problem = f"the accounting history has not responded for {STALL_TIMEOUT_S:.0f} s"

@@ -50,7 +50,10 @@ class Desk:
         try:
             answer = work()
             if len(draft.reports) > MOST_CHANGES:
-                raise TurnedDown(Errno.ESLURM_RESULT_TOO_LARGE, f"At most {MOST_CHANGES} changes go into one commit")
+                raise TurnedDown(
+                    Errno.ESLURM_RESULT_TOO_LARGE,
+                    f"At most {MOST_CHANGES} accounting changes are allowed in one commit",
+                )
             counts = not (isinstance(answer, DbdLines) and answer.return_code)
         finally:
             if not counts:
@@ -68,7 +71,10 @@ class Desk:
                 if not self._changes or self._is_taken():
                     return
                 self._decide_again()
-            raise TurnedDown(Errno.SLURM_ERROR, "Nothing was changed: others change the accounts all the time")
+            raise TurnedDown(
+                Errno.SLURM_ERROR,
+                "Nothing was changed: the commit repeatedly conflicted with other accounting changes; try again",
+            )
         finally:
             self.roll_back()
 
@@ -88,7 +94,11 @@ class Desk:
         for work, before in changes:
             now = self.decide(work)
             if isinstance(now, DbdLines) and not {*(now.items or ())} <= {*before.items}:
-                raise TurnedDown(Errno.SLURM_ERROR, "Nothing was changed: by now that would do more than was shown")
+                raise TurnedDown(
+                    Errno.SLURM_ERROR,
+                    "Nothing was changed: after a concurrent change, the command would affect more records than "
+                    "were shown",
+                )
 
     def _begin(self) -> None:
         config, self._base = self.keeper.config, self.keeper.registry()

@@ -84,7 +84,10 @@ def roll(request: wire.DbdRollUsage, desk: Desk) -> str:
 
 def _check_alone(desk: Desk) -> None:
     if desk.keeper.has_copies:
-        text = "Each controller has a history of its own: accounting_purge in flurm.toml has all purge and archive"
+        text = (
+            "Each controller stores its own copy of the accounting history: set accounting_purge in flurm.toml to "
+            "purge and archive on all of them"
+        )
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, text)
 
 
@@ -95,7 +98,10 @@ def archive(cond: wire.DbArchiveCond, desk: Desk) -> str:
     if cond.archive_script or any(
         getattr(jobs, f"{each}_list") for each in ("acct", "associd", "groupid", "partition", "step", "userid")
     ):
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM archives by age and cluster alone, and runs no script")
+        raise TurnedDown(
+            Errno.ESLURM_NOT_SUPPORTED,
+            "FLURM selects records to archive only by age and cluster, and does not support archive scripts",
+        )
     for kind in KINDS:
         given = getattr(cond, f"purge_{kind}") % NO_VAL
         if given & PURGE_BASE or kind in config.accounting_purge:
@@ -110,7 +116,7 @@ def load(request: wire.DbArchive, desk: Desk) -> str:
     """DBD_ARCHIVE_LOAD."""
     _check_alone(desk)
     if not request.archive_file:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM loads its own archives, and runs nobody's SQL")
+        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM can load only its own archive files, not SQL statements")
     try:
         purge.load(desk.keeper.books.current(), Path(as_given(request.archive_file)))
     except OSError as error:

@@ -190,5 +190,8 @@ class Keeper(ABC):
 
     def no_daemon(self) -> TurnedDown:
         """The refusal of what only flurmdbd does."""
-        text = f"This is the controller of {self.own_cluster}, which keeps its own accounts: that takes flurmdbd"
+        text = (
+            f"This operation requires flurmdbd, but cluster {self.own_cluster} uses the controller's built-in "
+            "accounting"
+        )
         return TurnedDown(Errno.ESLURM_NOT_SUPPORTED, text)

@@ -228,8 +228,10 @@ class Outbox:
         except DECODE_ERRORS as error:
             self.request_gap_check()
             aside = file.replace(file.with_name(f"{number}-{file.stat().st_mtime_ns}.damaged"))
-            log.error("reports cannot be read, and are put aside", file=str(aside), reason=str(error))
+            log.error(
+                "queued accounting records are unreadable; moving the file aside", file=str(aside), reason=str(error)
+            )
         except FileNotFoundError:
-            log.error("reports are gone", file=str(file))
+            log.error("file of queued accounting records is missing", file=str(file))
         self._ranges[number] = stretch.after, stretch.upto
         return stretch

@@ -54,7 +54,9 @@ def _jobs(cond: wire.DbJobCond, draft: Draft, connection: Any) -> bytearray:
         body += pack(job, draft.version)
         count += 1
         if len(body) > MOST_ANSWER:
-            raise TurnedDown(Errno.ESLURM_RESULT_TOO_LARGE, f"More than {count} jobs: ask for a shorter time")
+            raise TurnedDown(
+                Errno.ESLURM_RESULT_TOO_LARGE, f"More than {count} jobs match the query: request a shorter time range"
+            )
     body[:4] = count.to_bytes(4)
     body += bytes(4)
     return body

@@ -107,7 +107,7 @@ def _clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdClusters:
 
 def _remove_clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdLines:
     if desk.keeper.own_cluster and among(desk.keeper.own_cluster, cond.cluster_list):
-        raise denied("A controller does not remove its own cluster")
+        raise denied("A controller cannot remove its own cluster from accounting")
     return clusters.remove(cond, desk.draft)
 
 
@@ -226,7 +226,9 @@ def _said(number: int, record: Any, desk: Desk) -> Any:
     if isinstance(record, wire.DbdFini):
         return desk.commit() if record.commit else desk.roll_back()
     if number not in REQUESTS:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, f"FLURM does not serve {message_name(number)}")
+        raise TurnedDown(
+            Errno.ESLURM_NOT_SUPPORTED, f"FLURM does not support the accounting request {message_name(number)}"
+        )
     said = desk.decide(partial(_carried_out, REQUESTS[number], record, desk))
     if number == Dbd.DBD_ADD_TRES or desk.is_controller:  # slurmctld sends no commit, also before it has registered
         desk.commit()

@@ -31,6 +31,6 @@ def exchange(path: str, request: bytes, timeout_s: float = 5.0) -> bytes:
             answer += data
             left_s = deadline_s - time.monotonic()
             if left_s <= 0:
-                raise TimeoutError(f"{path}: no whole answer in {timeout_s:g} s")
+                raise TimeoutError(f"{path}: no complete reply from the MUNGE socket within {timeout_s:g} s")
             connection.settimeout(left_s)
     return answer

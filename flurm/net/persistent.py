@@ -98,7 +98,7 @@ class Connection:
             self._socket.sendall(request, NO_SIGNAL)
             while (event := self._client.next_event()) is None:
                 if not (data := self._socket.recv(1 << 20)):
-                    raise ConnectionResetError("closed without an answer")
+                    raise ConnectionResetError("connection closed without an answer")
                 self._client.receive_data(data)
         except (OSError, DecodeError) as error:
             self._socket.close()
@@ -139,4 +139,4 @@ def connect(
                 if not isinstance(error.__cause__, ConnectionResetError | DecodeError):
                     break
     cause = next((each.__cause__ for each in reversed(failures.values())), None)
-    raise Unreachable("; ".join(map(str, failures.values())) or "nobody is named") from cause
+    raise Unreachable("; ".join(map(str, failures.values())) or "no host to connect to is configured") from cause

@@ -139,5 +139,5 @@ def diagnose(family: int, local: tuple[bytes, int], remote: tuple[bytes, int]) -
         answer = kernel.recv(1 << 12, socket.MSG_DONTWAIT)
     kind, state, uid, inode = _DIAG_REPLY.unpack_from(answer.ljust(_DIAG_REPLY.size, b"\0"))
     if kind != _SOCK_DIAG_BY_FAMILY:  # no such connection, or a kernel without the module: it says the same of both
-        raise OSError(errno.ENOENT, "not told")
+        raise OSError(errno.ENOENT, "the kernel did not report the owner of the connection")
     return state, uid, inode

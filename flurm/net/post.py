@@ -97,7 +97,7 @@ class Post:
 
     def __init__(self, purpose: str, at_once: int = AT_ONCE) -> None:
         self._loop = asyncio.new_event_loop()
-        self._loop.set_default_executor(pool("looks up hosts", LOOKUPS))
+        self._loop.set_default_executor(pool("resolves host names", LOOKUPS))
         self._room = asyncio.Semaphore(at_once)
         self._is_closed = False
         self._under_way: set[asyncio.Task[None]] = set()
@@ -249,7 +249,7 @@ async def _answer_to_large(
     finally:
         answer.cancel()
     if left and moves > 1 and (answer.exception() is not None or answer.result() is None):
-        return TooLarge(f"{where}: it has not waited for the last {left} of {size} bytes")
+        return TooLarge(f"{where}: the peer closed the connection before receiving the last {left} of {size} bytes")
     return answer.result()
 
 

@@ -119,7 +119,7 @@ def receive(connection: socket.socket, deadline_s: float, limit: int) -> bytes |
     while (frame := reader.next_frame()) is None:
         left_s = deadline_s - time.monotonic()
         if left_s <= 0:
-            raise TimeoutError("no answer in time")
+            raise TimeoutError("timed out waiting for a reply")
         connection.settimeout(left_s)
         data = connection.recv(min(max(reader.missing, 65_536), 1 << 20))
         if not data:

@@ -14,7 +14,7 @@ def splice(one: socket.socket, other: socket.socket) -> None:
     """Copy both ways until either has closed."""
     one.settimeout(None)
     other.settimeout(None)
-    back = helper("joins two connections", lambda: _copy(other, one))
+    back = helper("relays data between two connections", lambda: _copy(other, one))
     back.start()
     _copy(one, other)
     back.join()

@@ -45,6 +45,6 @@ def _exactly(connection: socket.socket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size:
         if not (more := connection.recv(min(size - len(data), 1 << 16))):
-            raise ConnectionResetError(0, "the step's manager has hung up")
+            raise ConnectionResetError(0, "the step daemon closed the connection")
         data += more
     return bytes(data)

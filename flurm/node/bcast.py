@@ -56,12 +56,12 @@ def unpack_lz4(packed: bytes, size: int) -> bytes:
             back = packed[at] | packed[at + 1] << 8
             length, at = _length(packed, at + 2, token & 15)
             if not 0 < back <= len(out) or len(out) + length + 4 > size:
-                raise ValueError("no LZ4 block")
+                raise ValueError("invalid LZ4 block")
             _repeat(out, back, length + 4)
     except IndexError as error:
-        raise ValueError("an LZ4 block that is cut off") from error
+        raise ValueError("truncated LZ4 block") from error
     if len(out) > size:
-        raise ValueError("an LZ4 block that is longer than it says")
+        raise ValueError("the LZ4 block is longer than its declared size")
     return bytes(out)
 
 

@@ -126,7 +126,7 @@ def _given(text: str, places: dict[int, tuple[int, ...]], tasks: int, *, are_mas
     try:
         numbers = [int(word, 16 if are_masks or "x" in word else 10) for word in text.split(",")]
     except ValueError as error:
-        raise CpuBindError(f"no list of CPUs: {text[:100]}") from error
+        raise CpuBindError(f"invalid CPU list in --cpu-bind: {text[:100]}") from error
     named = [_bits(number) if are_masks else (number,) for number in numbers]
     if any(not each or not {*each} <= {*places} for each in named):
         allocated = f"allocated CPUs are: {sum(map(_mask, places.values())):#x}."

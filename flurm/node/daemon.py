@@ -65,10 +65,10 @@ def port_of(config: Config, name: str) -> int:
 def port_refused(config: Config, port: int, error: OSError, bind: str = "") -> ConfigError:
     """What to say where a node daemon cannot listen."""
     if error.errno == errno.EADDRINUSE:
-        expected = "the node daemon cannot listen there: another program has the port; end that, or name a free port"
+        expected = "the node daemon cannot listen: the port is in use; stop the other program or set a free port"
     else:
         where = f" on {bind}" if bind else ""
-        expected = f"the node daemon cannot listen there{where}: {error.strerror or error}"
+        expected = f"the node daemon cannot listen{where}: {error.strerror or error}"
     return ConfigError(expected, file=config.source or "defaults", key="slurmd_port", value=port)
 
 
@@ -82,9 +82,9 @@ def check(config: Config) -> None:
     try:
         os.close(trusted_paths.make_directory(spool_dir))
         if not os.access(spool_dir, os.W_OK):
-            raise PermissionError(errno.EACCES, "this user may not write there")
+            raise PermissionError(errno.EACCES, "the directory is not writable by this user")
     except OSError as error:
-        expected = f"the node daemon cannot keep its jobs there: {error.strerror}; name another"
+        expected = f"the node daemon cannot use this spool directory: {error.strerror}; choose a different one"
         raise ConfigError(
             expected, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir)
         ) from error
@@ -102,7 +102,10 @@ def check_scripts_run(config: Config, spool_dir: Path) -> None:
     """Raises ConfigError where no batch script could be executed in a spool, which need not be there yet."""
     nearest = next(each for each in (spool_dir, *spool_dir.parents) if os.access(each, os.F_OK))
     if os.statvfs(nearest).f_flag & getattr(os, "ST_NOEXEC", 0):
-        expected = "batch scripts are executed there, and its file system is mounted noexec; name another"
+        expected = (
+            "batch scripts run from the spool directory, but its file system is mounted noexec; choose a different "
+            "directory"
+        )
         raise ConfigError(expected, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir))
 
 
@@ -132,8 +135,8 @@ class SpoolLock:
             holder = self.holder()
             if not replace or time.monotonic() > deadline_s:
                 raise SpoolHeldError(
-                    f"{self.path.parent} is served by another flurmd (process {holder or 'unknown'}): "
-                    "stop it, or give this one a --spool-dir of its own"
+                    f"spool directory {self.path.parent} is in use by another flurmd (process "
+                    f"{holder or 'unknown'}): stop it, or use a different --spool-dir"
                 )
             if holder and holder not in asked and self._ask_to_stop(holder):
                 asked.add(holder)

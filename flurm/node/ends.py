@@ -32,7 +32,7 @@ def story(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepE
             _kill_orphans(plan, started, key.job_id)
         if "socket" in plan:
             remove_if_dead(directory.with_name(plan["socket"]))
-        log.error("step lost its manager", step=key.name)
+        log.error("step daemon exited without recording the step's result", step=key.name)
         return StepEnded(key, int(signal.SIGKILL), Usage(), lost=True)
     if status["error"] is not None:
         return StepFailedToStart(key, status["stage"], status["error"], status["wait_status"], status["slurm_rc"])
@@ -64,7 +64,7 @@ def give_up(directory: Path) -> dict[str, Any]:
     """Writes down, where that is possible, that no manager could be had for a step, so that none begins it later."""
     status = {
         "stage": "manager",
-        "error": "no step manager could be started",
+        "error": "the step daemon could not be started",
         "wait_status": 256,
         "slurm_rc": ESLURMD_FORK_FAILED,
     }
@@ -79,7 +79,7 @@ def write_down(directory: Path, status: dict[str, Any]) -> None:
         spool.write_record(directory, spool.STATUS, status)
         spool.make_durable(directory, spool.STATUS)
     except OSError as error:
-        log.error("cannot write down that a step failed", directory=str(directory), error=str(error))
+        log.error("cannot record the step's failure in the spool directory", directory=str(directory), error=str(error))
 
 
 def _is_a_copy(directory: Path, started: dict[str, Any]) -> bool:
@@ -95,4 +95,4 @@ def _kill_orphans(plan: dict[str, Any], started: dict[str, Any], job_id: int) ->
     reached = processes.signal_all(processes.left_behind(started, job_id), signal.SIGKILL)
     if plan and started.get("adopted"):
         reached += kill_logins(plan, started)
-    log.warning("killed what a lost step left behind", processes=reached)
+    log.warning("killed the orphaned processes of a step whose step daemon exited", processes=reached)

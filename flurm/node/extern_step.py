@@ -105,10 +105,10 @@ class ExternStep(StepManager):
     def _adopt(self, pid: int) -> bytes:
         try:
             if not self.has_place:
-                raise PermissionError(0, "the job has no private folders")
+                raise PermissionError(0, "the job's private directories could not be set up")
             self.sessions.adopt(pid)
         except OSError as error:
-            self._log(f"process {pid} is not adopted: {error.strerror}")
+            self._log(f"cannot adopt process {pid} into the job: {error.strerror}")
             return wire.numbers(wire.FAILED)
         with contextlib.suppress(OSError):
             self._record_started(adopted=[(each, each.start) for each in self.sessions.adopted])

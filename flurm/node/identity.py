@@ -73,7 +73,11 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
     Raises SetupError where the job is to be kept from devices, and there is no control group to do that.
     """
     if plan.get("denied") and cgroup is None:
-        raise SetupError("cgroup", "it cannot be kept to its devices", slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR)
+        raise SetupError(
+            "cgroup",
+            "cannot restrict the job to its allocated devices without a cgroup",
+            slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR,
+        )
     reset_signals()
     set_oom_score(0)
     kernel.leave_keyring()
@@ -96,7 +100,9 @@ def unmet_limits(plan: dict[str, Any]) -> list[str]:
         if name != "RSS" and (kind := getattr(resource, f"RLIMIT_{name}", None)) is not None:
             soft, _ = resource.getrlimit(kind)
             if soft != resource.RLIM_INFINITY and soft < plan["limits"][name]:
-                texts.append(f"--propagate: RLIMIT_{name} is {soft}, less than submitted: this node allows no more")
+                texts.append(
+                    f"--propagate: RLIMIT_{name} is {soft}, less than submitted, because of this node's hard limit"
+                )
     return texts
 
 

@@ -72,7 +72,7 @@ def _disk_mib(folder: str) -> int:
     """Where the file system hangs: what it was last, or 0. One thread waits for it then, however often this asks."""
     if folder not in _looks or _looks[folder].done():
         try:
-            _looks[folder] = begun("looks at TmpFS", lambda: machine.disk_mib(folder))
+            _looks[folder] = begun("measures the size of TmpFS", lambda: machine.disk_mib(folder))
         except RuntimeError:  # no thread is to be had
             return _sizes_mib.get(folder, 0)
     with contextlib.suppress(TimeoutError):

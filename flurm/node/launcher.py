@@ -108,7 +108,7 @@ class Launcher:
         self._selector.register(self._wakeup, selectors.EVENT_READ, None)
         with self._lock:
             self.zygote.start()
-        thread = helper("listens to step managers", self._listen)
+        thread = helper("receives events from step daemons", self._listen)
         thread.start()
         self._thread = thread
         if notes := private_dirs.given_up(self.spool_dir):
@@ -155,7 +155,7 @@ class Launcher:
         plan["socket"] = name_of(self.node_name, key.job_id, key.step_id)
         with self._lock:
             if not os.access(self.spool_dir, os.F_OK):
-                log.warning("the spool was removed, and is made anew", spool=str(self.spool_dir))
+                log.warning("spool directory was deleted; recreating it", spool=str(self.spool_dir))
                 spool.prepare(self.spool_dir)
             plan["private"] = self.private_places(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
             if not spool.create(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
@@ -315,7 +315,7 @@ class Launcher:
             try:
                 self.zygote.ask(order, handles)
             except OSError as error:
-                log.error("order not taken", error=str(error))
+                log.error("cannot send a request to the step daemon launcher (zygote)", error=str(error))
                 return False
             return True
 
@@ -377,7 +377,10 @@ class Launcher:
                     if events & selectors.EVENT_READ:
                         self._hear(ready.data)
                 except Exception:
-                    log.exception("lost sight of a step, the next recover finds it", step=ready.data.key.name)
+                    log.exception(
+                        "unexpected error while monitoring a step; it is untracked until the spool is next scanned",
+                        step=ready.data.key.name,
+                    )
                     self._drop(ready.data)
 
     def _drop(self, step: ManagerLine) -> None:
@@ -413,7 +416,11 @@ class Launcher:
             status = step.status or spool.read_record(directory, spool.STATUS)
             if status is None and not (directory / spool.STARTED).exists():
                 if step.attempts < _MAX_ATTEMPTS:
-                    log.warning("step was never begun, asking again", step=step.key.name, attempts=step.attempts)
+                    log.warning(
+                        "step daemon exited before starting the step; retrying",
+                        step=step.key.name,
+                        attempts=step.attempts,
+                    )
                     self._request_manager(step.key, step.uid, step.attempts + 1)
                     return
                 status = ends.give_up(directory)
@@ -429,7 +436,7 @@ class Launcher:
         try:
             self._on_event(event)
         except Exception:
-            log.exception("event handler failed", event_record=event)
+            log.exception("unexpected error while handling a step event", event_record=event)
 
 
 def _remove_folders(notes: list[Path]) -> None:
@@ -438,4 +445,4 @@ def _remove_folders(notes: list[Path]) -> None:
             for note in notes:
                 patiently(partial(private_dirs.remove, note))
 
-    helper("removes a job's private folders", work).start()
+    helper("removes a job's private directories", work).start()

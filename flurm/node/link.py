@@ -107,7 +107,7 @@ class Link:
         while len(self._received) >= HEADER.size:
             kind, gtaskid, _, length = HEADER.unpack_from(self._received)
             if length > MAX_PAYLOAD:
-                raise ValueError(f"a packet of {length} bytes")
+                raise ValueError(f"step I/O packet of {length} bytes is too large")
             if len(self._received) < HEADER.size + length:
                 return
             payload = bytes(self._received[HEADER.size : HEADER.size + length])

@@ -74,16 +74,16 @@ def _read(handle: int, patience_s: float) -> bytes:
     printed, end, deadline_s = bytearray(), f"\0{_END}".encode(), time.monotonic() + patience_s
     while True:
         if not with_input([handle], deadline_s - time.monotonic()):
-            raise NoLoginError(f"the profile was not through after {patience_s:g} s")
+            raise NoLoginError(f"the login profile did not finish within {patience_s:g} s")
         piece = os.read(handle, 65536)
         if not piece:
-            raise NoLoginError("the login shell ended before it could tell")
+            raise NoLoginError("the login shell exited before printing its environment")
         searched = max(0, len(printed) - len(end))
         printed += piece
         if printed.find(end, searched) >= 0:
             return bytes(printed)
         if len(printed) > _MOST_BYTES:
-            raise NoLoginError(f"the profile printed more than {_MOST_BYTES >> 20} MiB")
+            raise NoLoginError(f"the login profile printed more than {_MOST_BYTES >> 20} MiB")
 
 
 def _reap(process: subprocess.Popen[bytes]) -> None:

@@ -91,6 +91,6 @@ def reach(directory: Path) -> socket.socket | None:
         else:
             return channel
         if time.monotonic() > deadline:
-            raise RuntimeError(f"the manager of {directory.name} does not answer on {directory / spool.CONTROL}")
+            raise RuntimeError(f"the step daemon of {directory.name} does not answer on {directory / spool.CONTROL}")
         time.sleep(0.01)
     return None

@@ -22,7 +22,7 @@ def send_away(loop: Loop, address: tuple[str, int], message: bytes, lost: Callab
     def go_on(events: int) -> None:
         try:
             if error := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                raise OSError(error, "not sent")
+                raise OSError(error, "cannot connect to send the message")
             del rest[: connection.send(rest, NO_SIGNAL)]
         except BlockingIOError:
             return

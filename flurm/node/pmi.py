@@ -154,7 +154,7 @@ class PmiServer:
     def _may_hold(self, more: int) -> bool:
         self._held += more
         if self._held > MOST_BYTES:
-            self._give_up(f"its tasks have put more than {MOST_BYTES} bytes for each other")
+            self._give_up(f"the step's tasks stored more than {MOST_BYTES} bytes in the PMI key-value store")
         return self._held <= MOST_BYTES
 
     def _attribute(self, key: str) -> str | None:
@@ -174,7 +174,9 @@ class PmiServer:
         body += b"".join(_word(key) + _word(value) for key, value in self._fresh.items())
         self._fresh.clear()
         message = struct.pack(">I", len(body)) + body
-        send_away(self._loop, (self._own["host"], self._own["port"]), message, partial(self._give_up, "srun is gone"))
+        send_away(
+            self._loop, (self._own["host"], self._own["port"]), message, partial(self._give_up, "PMI cannot reach srun")
+        )
 
 
 class _Client:
@@ -197,7 +199,7 @@ class _Client:
     def next(self) -> dict[str, str] | None:
         """The next whole request. Raises ValueError where it is none."""
         if len(self.received) > LONGEST:
-            raise ValueError("too long a request")
+            raise ValueError("the PMI request is too long")
         if self.version < 2:
             line, end, rest = self.received.partition(b"\n")
             if not end:

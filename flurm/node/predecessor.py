@@ -24,8 +24,8 @@ def check_is_gone(spool_dir: Path, node: str) -> None:
                 jobs.add(int(found[1]))
     if jobs:
         raise SpoolHeldError(
-            f"Slurm's slurmstepd still runs job {', '.join(map(str, sorted(jobs)))} on {node}, which this daemon "
-            "cannot take up: drain the node, and keep Slurm's slurmd until that has ended"
+            f"Slurm's slurmstepd still runs job {', '.join(map(str, sorted(jobs)))} on {node}, which flurmd cannot "
+            "take over: drain the node, and keep running Slurm's slurmd until its jobs have finished"
         )
 
 

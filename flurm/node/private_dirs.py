@@ -114,7 +114,9 @@ def _without_links(root: str, path: Path) -> Path:
 
 def _check(result: int) -> None:
     if result:
-        raise OSError(ctypes.get_errno(), f"no private folders: {os.strerror(ctypes.get_errno())}")
+        raise OSError(
+            ctypes.get_errno(), f"cannot set up the job's private directories: {os.strerror(ctypes.get_errno())}"
+        )
 
 
 def has_any(spool_dir: Path, job_id: int) -> bool:

@@ -159,7 +159,7 @@ def matching(patterns: tuple[str, ...]) -> list[str]:
             os.close(os.open(os.devnull, os.O_RDONLY))  # glob keeps quiet about a shortage
             matches = _matches(pattern)
         if not matches:
-            raise NoSuchProgram(f"there is no {pattern}")
+            raise NoSuchProgram(f"no program matches {pattern}")
         found += matches
     return found
 

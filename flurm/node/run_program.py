@@ -46,11 +46,13 @@ def run_all(patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s
     Returns what was wrong, None where nothing was.
     """
     try:
-        paths = patiently(lambda: begun("looks for programs", lambda: matching(patterns)).result(timeout_s))
+        paths = patiently(
+            lambda: begun("locates site-configured programs", lambda: matching(patterns)).result(timeout_s)
+        )
     except NoSuchProgram as error:
         return str(error)
     except TimeoutError:
-        return f"{','.join(patterns)} was not found within {timeout_s:g} s: its file system hangs"
+        return f"looking up {','.join(patterns)} timed out after {timeout_s:g} s: its file system is not responding"
     for path in paths:
         failure = run_one([path], environment, timeout_s)
         if failure is not None:
@@ -81,20 +83,20 @@ def patiently(attempt: Callable[[], _T]) -> _T:
 def _run(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None) -> str | None:
     """Raises OSError and RuntimeError only where the program has not begun."""
     with _for_output() as output:
-        loading = begun("loads a program", lambda: _started(argv, environment, output))
+        loading = begun("starts a site-configured program", lambda: _started(argv, environment, output))
         if not wait([loading], timeout_s).done:
             loading.add_done_callback(_end_late_one)
-            return f"{argv[0]} was not loaded within {timeout_s:g} s: its file system hangs"
+            return f"{argv[0]} did not start within {timeout_s:g} s: its file system is not responding"
         process = loading.result()
         try:
             status = process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             with contextlib.suppress(OSError):
                 patiently(lambda: _end(process))
-            return f"{argv[0]} was ended after {timeout_s:g} s{_printed(output)}"
+            return f"{argv[0]} timed out and was killed after {timeout_s:g} s{_printed(output)}"
         if status == 0:
             return None
-        how = f"was killed by signal {-status}" if status < 0 else f"ended with {status}"
+        how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
         return f"{argv[0]} {how}{_printed(output)}"
 
 

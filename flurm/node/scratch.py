@@ -22,7 +22,7 @@ def make(plan: dict[str, Any]) -> None:
     folder = Path(plan["scratch"])
     folder.mkdir(0o700, exist_ok=True)
     if folder.lstat().st_uid != os.getuid():
-        raise OSError(errno.EPERM, f"{folder} is somebody else's")
+        raise OSError(errno.EPERM, f"scratch directory {folder} is owned by another user")
 
 
 def authority_of(plan: dict[str, Any], task_id: int) -> Path:

@@ -55,7 +55,9 @@ def srun_spec(
     task_ids = tuple(message.node_tasks[node_id].global_task_ids)
     argv = tuple(present(message.argv))
     if not argv or not task_ids or max(map(len, _names(message))) > LONGEST_NAME:
-        raise DecodeError("LaunchTasks", "argv", None, "no program, no task, or too long a name of a file")
+        raise DecodeError(
+            "LaunchTasks", "argv", None, "the request has no program, has no task, or has a file name that is too long"
+        )
     own = expand(credential.job_hostlist or node_name)
     index = own.index(node_name) if node_name in own else 0
     return SrunSpec(

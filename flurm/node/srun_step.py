@@ -212,11 +212,11 @@ class SrunStep(StepManager):
         if not self.is_launched:
             return
         if child.wait_status and self.srun.get("kills_on_bad_exit") and not self.ending.has_begun:
-            self._give_up(f"task {child.plan['id']} has failed, and the step with it")
+            self._give_up(f"task {child.plan['id']} failed; terminating the step")
         others = any(other.lives for other in self.tasks)
         is_missed = self.pmix and self.pmix.misses(child.plan["id"]) and not child.is_told_to_end
         if is_missed and (others or len(self.srun["pmix"]["nodes"]) > 1) and not self.ending.has_begun:
-            self._give_up(f"mpi/pmix: task {child.plan['id']} has ended without MPI_Finalize, and the step with it")
+            self._give_up(f"mpi/pmix: task {child.plan['id']} exited without MPI_Finalize; terminating the step")
         self.untold.append(child)
         self.tell_at_s = self.tell_at_s or time.monotonic() + TOGETHER_S if others else None
 

@@ -112,7 +112,11 @@ class StepManager:
         try:
             self.step_socket.open()
         except OSError as error:
-            print(f"flurm stepd: {self.plan['name']}: no socket: {error}", file=sys.stderr, flush=True)
+            print(
+                f"flurm stepd: {self.plan['name']}: cannot create the step's socket: {error}",
+                file=sys.stderr,
+                flush=True,
+            )
         for end in (self.wakeup, self.waker):
             end.setblocking(False)
         signal.set_wakeup_fd(self.waker.fileno(), warn_on_full_buffer=False)
@@ -228,7 +232,7 @@ class StepManager:
                     self._announce_the_end()
                 processes.signal_all(self._targets(target), signum)
             case {"do": "signal", "signum": int(signum)}:
-                self._log(f"signal {signum} was not sent: there is none of that number")
+                self._log(f"signal {signum} was not sent: invalid signal number")
             case {"do": "terminate", "grace_s": grace_s, "reason": str(reason)}:
                 if not self.ending.has_begun:
                     self._announce_the_end(reason)

@@ -281,10 +281,10 @@ def _login(plan: dict[str, Any], manager: socket.socket) -> dict[str, str]:
     try:
         return login_environment(plan, programs.get("login_s", LOGIN_PATIENCE_S))
     except NoLoginError as error:
-        message = f"no login environment of {plan['user']}: {error}"
+        message = f"cannot load the login environment of {plan['user']}: {error}"
         if programs.get("login_required"):
             raise SetupError(LOGIN_STAGE, message, slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR) from error
-        _tell(manager, {"log": f"{message}: runs with what was submitted"})
+        _tell(manager, {"log": f"{message}; using the submitted environment instead"})
         return {}
 
 

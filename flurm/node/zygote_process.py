@@ -55,7 +55,7 @@ class ZygoteProcess:
         if self._use_cgroups:
             systemd_scope.attach(self._process.pid)
         self._requests = ours
-        log.debug("zygote started", pid=self._process.pid)
+        log.debug("step daemon launcher (zygote) started", pid=self._process.pid)
 
     def stop(self) -> None:
         """Lets it end; what it has forked lives on."""
@@ -71,13 +71,13 @@ class ZygoteProcess:
         try:
             self._send(request, handles)
         except OSError as error:
-            log.warning("zygote lost, starting another", error=str(error))
+            log.warning("step daemon launcher (zygote) is unreachable; restarting it", error=str(error))
             self.stop()
             self.start()
             self._send(request, handles)
 
     def _send(self, request: str, handles: Sequence[int]) -> None:
         if self._requests is None or self._process is None:
-            raise OSError("no zygote")
+            raise OSError("the step daemon launcher (zygote) is not running")
         self._process.send_signal(signal.SIGCONT)  # one that somebody has stopped would swallow every job
         send_message(self._requests, request.encode(), handles, closes_them=True)

@@ -29,10 +29,10 @@ class Environment:
     def __init__(self, **fields: Any) -> None:
         unknown = fields.keys() - _names(type(self))
         if unknown:
-            raise TypeError(f"{type(self).__name__} has no {', '.join(sorted(unknown))}")
+            raise TypeError(f"{type(self).__name__} got unknown fields: {', '.join(sorted(unknown))}")
         vars(self).update(fields)
         if missing := self.missing():
-            raise TypeError(f"{type(self).__name__} needs {', '.join(missing)}")
+            raise TypeError(f"{type(self).__name__} is missing required fields: {', '.join(missing)}")
 
     def missing(self) -> list[str]:
         """Fields that have neither a value nor a default."""

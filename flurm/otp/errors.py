@@ -43,7 +43,7 @@ class Overloaded(CallError):
     """The target has too many messages waiting to take another call; try again later."""
 
     def __init__(self, target: object, waiting: int) -> None:
-        super().__init__(f"{target} is overloaded: {waiting} messages wait")
+        super().__init__(f"{target} is overloaded: {waiting} messages are waiting")
         self.target = target
         self.waiting = waiting
 

@@ -180,11 +180,13 @@ class GenStatem(Behaviour[E]):
 
     def init(self, args: dict[str, Any]) -> Begin | StopInit | Ignore:
         """The first state and the first data. The starter waits for this."""
-        raise NotImplementedError(f"{type(self).__name__} has no init")
+        raise NotImplementedError(f"{type(self).__name__} does not implement init")
 
     def handle_event(self, event: Any, state: Any, data: Any) -> Result:
         """Take an event in a state (HANDLE_EVENT mode)."""
-        raise NotImplementedError(f"{type(self).__name__} takes no event: {event!r} in {state!r}")
+        raise NotImplementedError(
+            f"{type(self).__name__} does not implement handle_event: {event!r} in state {state!r}"
+        )
 
     def terminate(self, reason: Any, state: Any, data: Any) -> None:
         """Release what the process holds. Runs on every exit but a kill."""
@@ -373,7 +375,9 @@ class StatemServer(GenServer):
                 case Postpone() if not isinstance(event, Enter | None):
                     transition.postpone = True
                 case _:
-                    raise BadAction(f"{self.module_name()}: {action!r} after {type(event).__name__}")
+                    raise BadAction(
+                        f"{self.module_name()}: action {action!r} is not allowed after event {type(event).__name__}"
+                    )
 
     def _settle(self, machine: Machine, transition: _Transition, entered_from: Any, event: Any = None) -> Stop | None:
         """Steps 2 to 6 of a transition; a Stop where the `Enter` call says so."""
@@ -406,7 +410,10 @@ class StatemServer(GenServer):
                 return self._halt(result, machine)
             again = self._go(result, machine)
             if machine.state != before:
-                raise BadAction(f"{self.module_name()}: Enter of {before!r} may not go to {machine.state!r}")
+                raise BadAction(
+                    f"{self.module_name()}: the Enter callback of state {before!r} may not change the state to "
+                    f"{machine.state!r}"
+                )
             self._act(result.actions, transition, event)
             if not again:
                 return None

@@ -101,7 +101,8 @@ def read(directory: Path) -> Release:
         fields = tomllib.loads(path.read_text())
     except OSError as error:
         raise CodeError(
-            f"{directory} is no release: {path.name}: {error.strerror}; `flurm release make` writes it"
+            f"{directory} is not a release directory: {path.name}: {error.strerror}; create the manifest with "
+            "`flurm release make`"
         ) from error
     except tomllib.TOMLDecodeError as error:
         raise CodeError(f"{path}: {error}") from error
@@ -112,9 +113,9 @@ def read(directory: Path) -> Release:
     for module, digest in release.modules.items():
         source = release.path(module)
         if not source.is_file():
-            raise CodeError(f"{path} names {module}, but {source.relative_to(directory)} is not there")
+            raise CodeError(f"{path} lists module {module}, but {source.relative_to(directory)} does not exist")
         if _digest(source) != digest:
-            raise CodeError(f"{source} is not what {path.name} was made of; `flurm release make` makes it anew")
+            raise CodeError(f"{source} has changed since {path.name} was created; run `flurm release make` again")
     return release
 
 
@@ -152,9 +153,9 @@ def _base(base: ast.expr) -> str:
 def relup_text(relup: Relup) -> str:
     """The text of a relup.toml."""
     lines = [
-        "# What is done, in this order. `update` holds the processes of a module while its code changes and has their",
-        "# code_change turn the state over; `load` replaces code that no process's class is in. To be edited: order,",
-        "# extra = what code_change gets, timeout_s = how long a process may take.",
+        "# Upgrade instructions, run in order. `update` suspends a module's processes, replaces its code and migrates",
+        "# their state with code_change. `load` replaces a module that defines no process. You may edit the order,",
+        "# `extra` (an argument for code_change) and `timeout_s` (the time allowed for each process).",
         f'from = "{relup.from_version}"',
         f'to = "{relup.to_version}"',
     ]
@@ -181,11 +182,12 @@ def read_relup(release: Release, from_version: str | None) -> Relup | None:
     except KeyError as error:
         raise CodeError(f"{path}: {error} is missing") from error
     if fields:
-        raise CodeError(f"{path}: unknown: {', '.join(fields)}; expected from, to, instruction")
+        raise CodeError(f"{path}: unknown keys: {', '.join(fields)}; expected from, to, instruction")
     from_version = from_version or relup.from_version
     if (relup.from_version, relup.to_version) != (from_version, release.version):
         raise CodeError(
-            f"{path} goes from {relup.from_version} to {relup.to_version}, not from {from_version} to {release.version}"
+            f"{path} describes an upgrade from {relup.from_version} to {relup.to_version}, not from {from_version} "
+            f"to {release.version}"
         )
     for step in relup.instructions:
         if step.do not in ACTIONS:

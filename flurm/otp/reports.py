@@ -72,7 +72,7 @@ def progress(name: str, spec: Any, pid: Any, *, restarted: bool) -> None:
 
 def overloaded(process: Any, waiting: int) -> None:
     """A mailbox is longer than its bound."""
-    _log.warning("mailbox too long", process=repr(process), pid=str(process.pid), waiting=waiting)
+    _log.warning("actor mailbox exceeds its size limit", process=repr(process), pid=str(process.pid), waiting=waiting)
 
 
 def offender(spec: Any, pid: Any) -> dict[str, Any]:

@@ -94,9 +94,12 @@ class Supervisor(msgspec.Struct, frozen=True):
         if self.strategy not in STRATEGIES:
             raise SpecError(f"strategy is {self.strategy!r}, expected one of {', '.join(STRATEGIES)}")
         if self.intensity < 0 or self.period_s <= 0:
-            raise SpecError(f"intensity {self.intensity} in {self.period_s} s: expected >= 0 in > 0 s")
+            raise SpecError(
+                f"invalid restart intensity {self.intensity} in {self.period_s} s: intensity must be >= 0 and "
+                "period_s must be > 0"
+            )
         if self.auto_shutdown not in (NEVER, ANY_SIGNIFICANT, ALL_SIGNIFICANT):
-            raise SpecError(f"auto_shutdown is {self.auto_shutdown!r}")
+            raise SpecError(f"invalid auto_shutdown value {self.auto_shutdown!r}")
         strays = [child for child in self.children if not isinstance(child, Child)]
         if strays:
             raise SpecError(f"invalid child spec: {strays[0]!r}")

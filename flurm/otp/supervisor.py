@@ -50,7 +50,7 @@ class BadReturn(OtpError):
     """A supervisor's code gave something else than a Supervisor or Ignore."""
 
     def __init__(self, start: Any, value: Any) -> None:
-        super().__init__(f"{start!r} gave {value!r}, expected a Supervisor")
+        super().__init__(f"{start!r} returned {value!r}, expected a Supervisor")
         self.reason = ("bad_return", (start, "init", value))
 
 

@@ -184,7 +184,7 @@ class Upgrader:
         except (CodeError, OSError, UnicodeDecodeError) as error:
             raise UpgradeFailed(str(error)) from error
         if release.version == self.current.version:
-            raise UpgradeFailed(f"release {release.version} runs already")
+            raise UpgradeFailed(f"release {release.version} is already running")
         return release, steps, sources
 
     def _rehearse(self, directory: Path) -> tuple[Instruction, ...]:
@@ -217,14 +217,14 @@ class Upgrader:
         self.generations[0] = msgspec.structs.replace(self.current, sources=before)
         self.generations.insert(0, Generation(release.version, directory, self._now_s()))
         del self.generations[KEPT_GENERATIONS:]
-        _log.info("upgraded", version=release.version, steps=len(steps))
+        _log.info("hot code upgrade completed", version=release.version, steps=len(steps))
         return self.current
 
     def _rollback(self) -> Generation:
         if len(self.generations) < 2:
             raise UpgradeFailed(
-                f"there is no release before {self.current.version} to go back to: a restart forgets it. Install the "
-                "release that is to run, and restart"
+                f"there is no release before {self.current.version} to roll back to; the upgrade history does not "
+                "survive a restart. Install the release that you want, and restart"
             )
         former = self.generations[1]
         held = self._modules_with_processes()
@@ -236,14 +236,14 @@ class Upgrader:
             msgspec.structs.replace(former, since_s=self._now_s(), sources={}),
             *self.generations[2:],
         ]
-        _log.info("rolled back", version=former.version, steps=len(steps))
+        _log.info("hot code upgrade rolled back", version=former.version, steps=len(steps))
         return self.current
 
     def _reload(self, module: str) -> str:
         found = self._loader.modules().get(module)
         path = getattr(found, "__file__", None)
         if path is None:
-            raise UpgradeFailed(f"{module} is no loaded module of {', '.join(self._loader.packages)}")
+            raise UpgradeFailed(f"{module} is not a loaded module of {', '.join(self._loader.packages)}")
         try:
             source = Path(path).read_text()
         except (OSError, UnicodeDecodeError) as error:
@@ -259,7 +259,7 @@ class Upgrader:
         outcome = self._system.new_outcome()
 
         def run() -> None:
-            result: tuple[int, Any] = DOWN, UpgradeFailed("another upgrade is under way; try again when it is done")
+            result: tuple[int, Any] = DOWN, UpgradeFailed("another upgrade is in progress; try again when it is done")
             if self._busy.acquire(blocking=False):
                 try:
                     result = ANSWERED, work()
@@ -269,7 +269,7 @@ class Upgrader:
                     self._busy.release()
             outcome.settle(*result)
 
-        self._system.beside(run, "changes the code")
+        self._system.beside(run, "performs a hot code upgrade")
         kind, value = outcome.wait(float("inf"))
         if kind == DOWN:
             raise value
@@ -318,7 +318,7 @@ class Upgrader:
             prepared = self._loader.prepare(_executed(steps, sources), rollback=down)
             self._hold(steps, held)
             if any(step.do == ADD and step.module in self._loader.modules() for step in steps):
-                raise _Outdated("a module was imported in the meantime")
+                raise _Outdated("a module was imported while the upgrade was being prepared")
             move()
             self._change(prepared, held, down=down, ask=self._ask_to_turn_over)
         except BaseException as error:
@@ -368,7 +368,9 @@ class Upgrader:
                 continue
             self._system.allow_births()
             if self._system.monotonic_s() > last_s:
-                raise UpgradeFailed(f"processes of {wanted[0].step.module} are started faster than they stand still")
+                raise UpgradeFailed(
+                    f"processes of {wanted[0].step.module} start faster than the upgrade can suspend them"
+                )
             held += wanted
             self._suspend(wanted)
 
@@ -382,7 +384,9 @@ class Upgrader:
                 self._system.sys_answer(asked, process.pid, left_s)
             except CallTimeout as error:
                 name = process.name or process.pid
-                raise UpgradeFailed(f"{name} did not stand still within {timeout_s:g} s") from error
+                raise UpgradeFailed(
+                    f"process {name} could not be suspended for the upgrade within {timeout_s:g} s"
+                ) from error
             except ProcessDown:
                 continue
             each.stands_still()
@@ -423,7 +427,7 @@ class Upgrader:
             return
         except CallTimeout as error:
             self._system.kill(process.pid)
-            raise UpgradeFailed(f"code_change of {name} did not end; the process is started anew") from error
+            raise UpgradeFailed(f"code_change of {name} timed out; restarting the process") from error
         except Exception as error:
             raise UpgradeFailed(f"code_change of {name} failed: {error}") from error
 
@@ -475,7 +479,7 @@ def _check_environment(env: Any) -> None:
     missing = env.missing() if isinstance(env, Environment) else []
     if missing:
         raise UpgradeFailed(
-            f"{type(env).__name__} has no {', '.join(missing)} in this system, which only a start brings about: "
+            f"the running {type(env).__name__} lacks {', '.join(missing)}, which can be created only at startup: "
             "this change needs a rolling upgrade"
         )
 

@@ -130,5 +130,5 @@ def _named_link(directory: int, name: str) -> tuple[int, str] | None:
         return None
     target, again = os.readlink(name, dir_fd=directory), os.lstat(name, dir_fd=directory)
     if not os.path.samestat(found, again) or found.st_ctime_ns != again.st_ctime_ns:
-        raise PermissionError(errno.EPERM, f"somebody has moved the link {name} meanwhile")
+        raise PermissionError(errno.EPERM, f"the symbolic link {name} was replaced while it was being read")
     return found.st_uid, target

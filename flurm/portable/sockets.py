@@ -162,6 +162,6 @@ def _exactly(end: socket.socket, count: int) -> bytes:
     coming.register(end, select.POLLIN)
     while len(data) < count:
         if not coming.poll(_PATIENCE_S * 1000) or not (more := end.recv(count - len(data))):
-            raise ConnectionResetError("the other end has stopped within a message")
+            raise ConnectionResetError("the peer stopped sending in the middle of a message")
         data += more
     return data

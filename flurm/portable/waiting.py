@@ -131,7 +131,7 @@ def end_of(pid: int) -> int:
         with contextlib.suppress(OSError):
             os.close(writer)
 
-    helper("waits for the end of a process", watch).start()
+    helper("waits for a process to exit", watch).start()
     return reader
 
 

@@ -20,7 +20,7 @@ from flurm.raft.records import Entry, Role
 
 def hear(me: Member, leader: str) -> None:
     """The leader of the present term has spoken: wait for it, and for nobody else."""
-    assert me.role is not Role.LEADER, f"{leader} and {me.member} both lead in term {me.term}"
+    assert me.role is not Role.LEADER, f"{leader} and {me.member} are both Raft leaders in term {me.term}"
     if me.role is not Role.FOLLOWER or me.leader != leader or me.ballot is not None:
         me.follow(leader)
         me.longest_silence_ms = 0

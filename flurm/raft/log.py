@@ -76,12 +76,14 @@ class LogView:
 
     def truncate_after(self, index: int) -> None:
         """Forget the entries after ``index``."""
-        assert index >= self._base_index, f"entry {index} was already handed out (base {self._base_index})"
+        assert index >= self._base_index, (
+            f"cannot truncate at entry {index}, which was already released from memory (base {self._base_index})"
+        )
         del self._entries[index - self._base_index :]
 
     def release(self, upto: int) -> None:
         """Stop holding the entries up to ``upto``, which becomes the base."""
         term = self.term_at(upto)
-        assert term is not None, f"entry {upto} is not held"
+        assert term is not None, f"Raft log entry {upto} is not in memory"
         del self._entries[: upto - self._base_index]
         self._base_index, self._base_term = upto, term

@@ -61,4 +61,7 @@ def unfit(me: Member, name: str) -> str:
     oldest, newest = progress.machines
     if oldest <= version <= newest:
         return ""
-    return f"the cluster's state machine is at version {version}, {name} knows {oldest} to {newest}: upgrade it first"
+    return (
+        f"the cluster's state machine is at version {version}, but {name} supports versions {oldest} to {newest}: "
+        "upgrade that controller first"
+    )

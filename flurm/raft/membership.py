@@ -45,9 +45,9 @@ def _refusal(me: Member, event: ChangeMembership) -> tuple[RejectReason | None, 
     if me.transfer is not None:
         return RejectReason.TRANSFERRING, ""
     if me.change is not None or me.configuration.outgoing or not _newest_is_committed(me):
-        return RejectReason.BUSY, "another change of membership is under way"
+        return RejectReason.BUSY, "another membership change is in progress"
     if not replication.has_committed(me):
-        return RejectReason.BUSY, "the leader is new and does not know yet what is committed"
+        return RejectReason.BUSY, "the new leader has not committed an entry yet; try again"
     problem = _problem(me, event)
     return (RejectReason.INVALID, problem) if problem else (None, "")
 
@@ -60,7 +60,7 @@ def _problem(me: Member, event: ChangeMembership) -> str:
     if "" in voters | learners:
         return "a member needs a name"
     if len(voters) < len(event.voters) or len(learners) < len(event.learners):
-        return "a member is named twice"
+        return "a cluster member is listed twice"
     if voters & learners:
         return f"{min(voters & learners)} cannot be voter and learner at once"
     if event.addresses.keys() - voters - learners:
@@ -68,9 +68,13 @@ def _problem(me: Member, event: ChangeMembership) -> str:
     addresses = _addresses(me, event)
     unreachable = (voters | learners) - addresses.keys()
     if addresses and unreachable:
-        return f"nobody knows where {min(unreachable)} listens: give its address"
+        return f"the address of controller {min(unreachable)} is unknown: specify it"
     if (_target(me, event) == me.configuration) != event.repeats:
-        return "the members have changed meanwhile" if event.repeats else "the cluster has these members already"
+        return (
+            "the cluster membership changed while the request was pending"
+            if event.repeats
+            else "the cluster already has these members"
+        )
     return _unfit(me, event)
 
 
@@ -129,11 +133,13 @@ def _await_learners(me: Member, change: Change) -> None:
     elif silent and passed_ms >= me.timing.answer_ms:
         _give_up(me, change, f"{', '.join(silent)} did not answer within {me.timing.answer_ms} ms", RejectReason.SILENT)
     elif passed_ms >= me.timing.catch_up_ms:
-        _give_up(me, change, f"{', '.join(behind)} did not get the log within {me.timing.catch_up_ms} ms")
+        _give_up(
+            me, change, f"{', '.join(behind)} did not catch up with the Raft log within {me.timing.catch_up_ms} ms"
+        )
 
 
 def _give_up(me: Member, change: Change, why: str, reason: RejectReason = RejectReason.INVALID) -> None:
-    me.reject(change.request.token, reason, f"given up: {why}")
+    me.reject(change.request.token, reason, f"membership change aborted: {why}")
     me.change = None
     _append(me, change.before)
 

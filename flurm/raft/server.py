@@ -195,7 +195,7 @@ class RaftServer(Member):
             replication.send_entries(self)
 
     def _recovered(self, event: Recovered) -> None:
-        assert self.role is Role.RECOVERING, "a server recovers once"
+        assert self.role is Role.RECOVERING, "a Raft server can recover only once"
         self.hard_state = self.saved = event.hard_state
         self.log = LogView(event.snapshot_index, event.snapshot_term)
         self.commit_index = self.snapshot_index = event.snapshot_index

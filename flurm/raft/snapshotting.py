@@ -115,7 +115,7 @@ def chunk_failed(me: Member, event: ChunkFailed) -> None:
 
 def stored(me: Member, event: SnapshotStored) -> None:
     """The snapshot is whole and has replaced the log on disk: do the same here."""
-    assert me.installing, f"no snapshot was to be stored, yet one is that ends at {event.index}"
+    assert me.installing, f"a snapshot at index {event.index} was stored, but no snapshot installation was in progress"
     me.receiving = None
     me.snapshot_index = event.index
     following.replace_log(me, event.index, event.term)

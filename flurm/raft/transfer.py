@@ -21,7 +21,9 @@ def begin(me: Member, event: TransferLeadership) -> None:
         me.reject(event.token, RejectReason.NOT_LEADER)
         return
     if me.transfer is not None:
-        me.reject(event.token, RejectReason.BUSY, f"leadership is already being handed to {me.transfer.target}")
+        me.reject(
+            event.token, RejectReason.BUSY, f"a leadership transfer to {me.transfer.target} is already in progress"
+        )
         return
     target = event.to if event.to is not None else best_successor(me)
     problem = _problem(me, target)
@@ -39,9 +41,9 @@ def pass_on(me: Member, heir: str) -> None:
 
 def _problem(me: Member, target: str | None) -> str | None:
     if target is None:
-        return "no other voter could lead"
+        return "there is no other voting controller to transfer leadership to"
     if target == me.member:
-        return f"{target} leads already"
+        return f"{target} is already the leader"
     if target not in me.configuration.members:
         return f"{target} does not belong to the cluster"
     return None if target in me.voters else f"{target} is not a voter and cannot lead"

@@ -56,12 +56,13 @@ _ATTEMPTS = 3
 _ON_ITS_WAY = re.compile(r".+\.\d+-\d+\.tmp|backup-[0-9a-f]{32}\.tar\.gz")
 """Names of `replacing`, and of `on_its_way`."""
 _ABANDONED_S = 3600
-_ADVICE = "Take another backup; nothing was restored from this one."
-_IF_WRAPPED = "It does not begin as a file of `flurm backup create`: if it was compressed anew or encrypted, undo that."
+_ADVICE = "Use a different backup; nothing was restored from this one."
+_IF_WRAPPED = (
+    "The file is not in the format of `flurm backup create`. If it was recompressed or encrypted, undo that first."
+)
 _IF_REPACKED = (
-    "If it was unpacked and packed again, its files may be whole. In their folder, run "
-    f"`(echo {_MANIFEST}; find * -type f ! -name {_MANIFEST} | sort -V) | tar czf ../repacked.tar.gz -T -`. "
-    f"Else: {_ADVICE.lower()}"
+    f"If the backup was unpacked and repacked, its files may be intact. In their directory, run `(echo {_MANIFEST}; "
+    f"find * -type f ! -name {_MANIFEST} | sort -V) | tar czf ../repacked.tar.gz -T -`. Otherwise, {_ADVICE.lower()}"
 )
 
 
@@ -148,7 +149,7 @@ def check_replaceable(file: Path) -> None:
             return
     except OSError as error:
         raise from_os_error("reading", file, error) from error
-    raise StorageError(f"{file} is there and is no backup: name another file, or remove it")
+    raise StorageError(f"{file} already exists and is not a FLURM backup: choose another file name, or remove the file")
 
 
 def on_its_way(directory: Path) -> Path:
@@ -181,7 +182,7 @@ def create_from(directory: Path, file: Path, cluster_name: str, history: Iterabl
     try:
         state = read_back(store)
         if not state.index:
-            raise StorageError(f"{directory} holds no state of a cluster yet: take the backup on another controller")
+            raise StorageError(f"{directory} contains no cluster state yet: take the backup on another controller")
         return create(store, file, cluster_name, lambda: state, history)
     finally:
         store.close()
@@ -222,7 +223,7 @@ def restore(
         raise from_os_error("creating directory", directory, error) from error
     with StateDirLock(directory):
         if not force:
-            check_empty(directory, "restore elsewhere, or move what is there aside with --force")
+            check_empty(directory, "restore to another directory, or use --force to move the existing state aside")
         try:
             with staged(directory, _STAGING) as staging:
                 manifest = _unpack(file, staging, alone, _replaced(directory), hold)
@@ -276,21 +277,25 @@ def _files(file: Path) -> Generator[tuple[str, bytes], None, None]:
                     content = _content(file, tar, member)
                     if expected is None:
                         if member.name != _MANIFEST:
-                            raise DamagedBackup(file, f"it begins with {member.name}, not its manifest", _IF_REPACKED)
+                            raise DamagedBackup(
+                                file,
+                                f"the archive begins with {member.name} instead of the backup manifest",
+                                _IF_REPACKED,
+                            )
                         expected = dict(_manifest(file, content).files)
                     elif expected.pop(member.name, None) != hashlib.sha256(content).hexdigest():
-                        raise DamagedBackup(file, f"{member.name} is not what the manifest says")
+                        raise DamagedBackup(file, f"{member.name} does not match the checksum in the backup manifest")
                     yield member.name, content
             while stream.read(1024 * 1024):
                 pass
     except (tarfile.TarError, EOFError, zlib.error, gzip.BadGzipFile) as error:
         may_be_wrapped = expected is None and isinstance(error, tarfile.TarError | gzip.BadGzipFile)
-        advice = f"{_IF_WRAPPED} Else: {_ADVICE.lower()}" if may_be_wrapped else _ADVICE
-        raise DamagedBackup(file, f"expected a .tar.gz that can be read to its end: {error}", advice) from error
+        advice = f"{_IF_WRAPPED} Otherwise, {_ADVICE.lower()}" if may_be_wrapped else _ADVICE
+        raise DamagedBackup(file, f"expected a complete, readable .tar.gz archive: {error}", advice) from error
     except OSError as error:
         raise from_os_error("reading", file, error) from error
     if expected is None or expected:
-        problem = f"{min(expected)} is missing" if expected else "there is no manifest"
+        problem = f"{min(expected)} is missing" if expected else "the backup has no manifest"
         raise DamagedBackup(file, problem)
 
 
@@ -302,7 +307,7 @@ def _uncompressed(raw: io.BufferedReader) -> io.BufferedIOBase:
 def _content(file: Path, tar: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:
     stream = tar.extractfile(member) if member.isfile() and member.size <= _MEMBER_MAX else None
     if stream is None:
-        raise DamagedBackup(file, f"{member.name} is no file of a backup", _IF_REPACKED)
+        raise DamagedBackup(file, f"archive member {member.name} does not belong in a FLURM backup", _IF_REPACKED)
     return stream.read()
 
 
@@ -310,13 +315,14 @@ def _manifest(file: Path, data: bytes) -> Manifest:
     try:
         manifest = msgspec.json.decode(data, type=Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise DamagedBackup(file, f"its manifest cannot be read: {error}") from error
+        raise DamagedBackup(file, f"the backup manifest cannot be read: {error}") from error
     if manifest.format != FORMAT:
         raise StorageError(
-            f"{file} has format {manifest.format}, this release reads {FORMAT}: use the one that wrote it"
+            f"backup {file} has format {manifest.format}, but this release reads format {FORMAT}: use the release "
+            "that wrote it"
         )
     if _SNAPSHOT not in manifest.files:
-        raise DamagedBackup(file, "its manifest names no state")
+        raise DamagedBackup(file, "the backup manifest lists no state snapshot")
     return manifest
 
 
@@ -324,10 +330,14 @@ def _check_state(file: Path, manifest: Manifest, contents: bytes) -> Cluster:
     try:
         cluster = snapshot.load(contents)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise DamagedBackup(file, f"its state cannot be read: {error}") from error
+        raise DamagedBackup(file, f"the cluster state in the backup cannot be read: {error}") from error
     held = {name.removeprefix(_BLOBS) for name in manifest.files} | set(manifest.missing)
     if lacking := blobs_of(cluster) - held:
-        raise DamagedBackup(file, f"the state needs {len(lacking)} blobs that are not in it, {min(lacking)} among them")
+        raise DamagedBackup(
+            file,
+            f"the backup lacks {len(lacking)} blobs (job scripts or environments) that its jobs need, including "
+            f"{min(lacking)}",
+        )
     return cluster
 
 

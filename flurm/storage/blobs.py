@@ -39,14 +39,16 @@ PACK_BELOW = 128 * 1024
 GRACE_S = 3600.0
 log = structlog.get_logger(__name__)
 
-_ADVICE = "Restore it from a backup or submit the job that needs it again."
+_ADVICE = "Restore the file from a backup, or resubmit the job that needs it."
 
 
 class BlobMissing(StorageError):
     """There is no blob of that digest."""
 
     def __init__(self, digest: str) -> None:
-        super().__init__(f"there is no blob {digest}: it was never stored here, or was collected")
+        super().__init__(
+            f"blob {digest} (a job script or environment) was never stored on this controller, or was deleted as unused"
+        )
         self.digest = digest
 
 
@@ -120,7 +122,11 @@ class BlobStore:
             try:
                 self._keep(new)
             except StorageError as error:
-                log.warning("blobs held in memory", count=len(new), reason=str(error))
+                log.warning(
+                    "cannot write job scripts and environments to disk; keeping them in memory",
+                    count=len(new),
+                    reason=str(error),
+                )
                 self._held.update(new)
 
     def sync(self) -> None:
@@ -158,7 +164,7 @@ class BlobStore:
         except OSError as error:
             raise from_os_error("reading", path, error) from error
         if hashlib.sha256(content).hexdigest() != digest:
-            raise CorruptBlob(path, 0, f"expected content with SHA-256 {digest}, found other", _ADVICE)
+            raise CorruptBlob(path, 0, f"checksum mismatch: expected content with SHA-256 {digest}", _ADVICE)
         return content
 
     def __contains__(self, digest: str) -> bool:
@@ -182,7 +188,7 @@ class BlobStore:
             except BlobMissing:
                 self._durable.discard(digest)
             except CorruptBlob as error:
-                log.warning("a damaged blob is removed", reason=str(error))
+                log.warning("deleting a damaged job script or environment", reason=str(error))
                 self.delete(digest)
 
     def garbage(self, keep: Set[str]) -> set[str]:

@@ -22,7 +22,7 @@ from flurm.storage.layout import RESTORING, check_holds_state
 from flurm.storage.snapshots import SnapshotInfo, SnapshotStore
 from flurm.storage.state import State, blobs_of, blobs_of_job, replay
 
-_RESUBMIT = "Cancel the jobs that need it and submit them again, or restore a backup."
+_RESUBMIT = "Cancel and resubmit the jobs that need this script or environment, or restore a backup."
 
 
 class Severity(enum.Enum):
@@ -74,9 +74,9 @@ class _Check:
 
     def run(self) -> Report:
         if (self._directory / RESTORING).exists():
-            problem = "a restore of a backup was cut short"
+            problem = "a backup restore was interrupted"
             self._damage(
-                self._directory / RESTORING, 0, problem, "Do it again with `flurm backup restore --force FILE`."
+                self._directory / RESTORING, 0, problem, "Repeat the restore with `flurm backup restore --force FILE`."
             )
             return self._report
         self._check_log()
@@ -97,13 +97,23 @@ class _Check:
                 self._log_is_whole = self._unreadable(path, error) and self._log_is_whole
                 continue
             if segment is None:
-                self._note(path, 0, "the segment's creation was cut short", "The next start removes it.")
+                self._note(
+                    path,
+                    0,
+                    "the creation of this Raft log segment was interrupted",
+                    "The controller removes this file at its next start.",
+                )
                 continue
             self._check_follows(segment)
             torn = segment.scan.torn
             if torn is not None:
-                unfinished = f"{torn.length} bytes are half-written: {torn.problem}"
-                self._note(path, torn.offset, unfinished, "Never acknowledged; the next start cuts them off.")
+                unfinished = f"the Raft log ends with an incomplete write of {torn.length} bytes: {torn.problem}"
+                self._note(
+                    path,
+                    torn.offset,
+                    unfinished,
+                    "The write was never acknowledged; the controller discards it at its next start.",
+                )
             self._segments.append(segment)
         if self._segments:
             first, last = self._segments[0].scan, self._segments[-1].scan
@@ -120,7 +130,10 @@ class _Check:
         if segment.scan.first_index != expected and self._log_is_whole:
             problem = f"expected the segment that begins with entry {expected}, found {segment.scan.first_index}"
             self._damage(
-                segment.path, 0, problem, "A segment is missing or was renamed: put it back, or restore a backup."
+                segment.path,
+                0,
+                problem,
+                "A Raft log segment is missing or was renamed: put it back, or restore a backup.",
             )
             self._log_is_whole = False
 
@@ -164,13 +177,20 @@ class _Check:
             return
         first, last = self._segments[0].scan, self._segments[-1].scan
         if first.first_index > index + 1:
-            problem = f"expected entry {index + 1}, found {first.first_index} as the first one"
-            advice = "The log begins after the newest snapshot that can be read. Restore a backup."
+            problem = f"expected entry {index + 1}, but the Raft log starts at entry {first.first_index}"
+            advice = "Entries are missing between the newest readable snapshot and the Raft log. Restore a backup."
             self._damage(self._segments[0].path, 0, problem, advice)
             self._log_is_whole = False
         elif newest is not None and not self._holds(index, term):
-            entries = f"entries {first.first_index} to {last.last_index} do not belong to the snapshot after {index}"
-            self._note(newest.path, 0, entries, "It came from a leader; the next start begins the log anew after it.")
+            entries = (
+                f"Raft log entries {first.first_index} to {last.last_index} do not match the snapshot at index {index}"
+            )
+            self._note(
+                newest.path,
+                0,
+                entries,
+                "The snapshot came from a leader; at its next start the controller begins a new log after it.",
+            )
 
     def _holds(self, index: int, term: int) -> bool:
         first = self._segments[0].scan
@@ -182,7 +202,12 @@ class _Check:
     def _check_blobs(self) -> None:
         blobs = BlobStore(self._directory / "blobs", read_only=True)
         for torn in blobs.packs.torn:
-            self._note(torn.path, torn.offset, torn.problem, "Not yet durable when the power went; the log has them.")
+            self._note(
+                torn.path,
+                torn.offset,
+                torn.problem,
+                "A crash interrupted this write. No data is lost, because the Raft log has a copy.",
+            )
         for damaged in blobs.packs.damaged:
             self._add(Severity.NOTE if self._running else Severity.DAMAGE, damaged)
         digests = blobs.digests()
@@ -201,7 +226,12 @@ class _Check:
         in_log: set[str] = set()
         state = self._state(in_log)
         if state is None:
-            self._note(self._directory / "blobs", 0, "what the state refers to could not be looked up", "See above.")
+            self._note(
+                self._directory / "blobs",
+                0,
+                "cannot check for missing job scripts, because the cluster state cannot be loaded",
+                "See above.",
+            )
             return
         cluster = state.cluster
         self._report.facts["state"] = {
@@ -209,7 +239,7 @@ class _Check:
         }  # fmt: skip
         for digest in sorted(blobs.missing(blobs_of(cluster)) - in_log):
             jobs = sorted(job.id for job in cluster.jobs.values() if digest in blobs_of_job(job))
-            wanted = f"blob {digest} is missing, needed by {_listed(jobs)}"
+            wanted = f"blob {digest} (a job script or environment) is missing, needed by {_listed(jobs)}"
             severity = Severity.NOTE if self._running else Severity.DAMAGE
             self._report.findings.append(Finding(severity, str(blobs.directory), 0, wanted, _RESUBMIT))
 
@@ -222,17 +252,22 @@ class _Check:
         try:
             return replay(newest, entries, in_log.update)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            advice = "It was written by another release: check with that one."
-            self._damage(self._directory, 0, f"an entry or snapshot cannot be understood: {error}", advice)
+            advice = "The state was written by another release: run the check with that release."
+            self._damage(self._directory, 0, f"a Raft log entry or snapshot cannot be decoded: {error}", advice)
             return None
 
     def _note_leftovers(self) -> None:
         for path in sorted(self._leftovers()):
-            self._note(path, 0, "left behind", "The next start removes it.")
+            self._note(path, 0, "leftover temporary file", "The controller removes this file at its next start.")
         for path in sorted((self._directory / "snapshots").glob("*.damaged")):
-            self._note(path, 0, "a damaged snapshot that was put aside", "Delete it once nobody wants to look at it.")
+            self._note(
+                path,
+                0,
+                "a damaged snapshot that the controller moved aside",
+                "Delete the file unless you need it for diagnosis.",
+            )
         for path in sorted((self._directory / "snapshots").glob("incoming-*.part")):
-            self._note(path, 0, "a snapshot that has not come completely", "A leader sends the rest.")
+            self._note(path, 0, "a partially received snapshot", "The leader will send the rest of the snapshot.")
 
     def _leftovers(self) -> Iterator[Path]:
         if not self._running:
@@ -242,12 +277,12 @@ class _Check:
     def _unreadable(self, path: Path, error: StorageError) -> bool:
         """Report ``error``; whether a running controller explains it, which removes files that it does not need."""
         if self._running and not path.exists():
-            self._note(path, 0, "removed while it was looked at", "")
+            self._note(path, 0, "the running controller removed this file during the check", "")
             return True
         if isinstance(error, CorruptFile):
             self._add(Severity.DAMAGE, error)
         else:
-            self._damage(path, 0, str(error), "Look at the device.")
+            self._damage(path, 0, str(error), "Check the disk and the file's permissions.")
         return False
 
     def _add(self, severity: Severity, error: CorruptFile) -> None:

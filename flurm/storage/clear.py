@@ -95,5 +95,6 @@ def check_alone(members: int) -> None:
     """Raises StorageError for a controller that is not the only one: the state is not its alone to clear."""
     if members > 1:
         raise StorageError(
-            "the state belongs to all controllers of the cluster: stop them all, and give each an empty state directory"
+            "cannot clear a state that is replicated on several controllers: stop them all, and give each an empty "
+            "state directory"
         )

@@ -44,7 +44,10 @@ class BlobsLost(StorageError):
     """A sync of blobs failed, and what it was about cannot be read any more: whoever kept them has to do so again."""
 
     def __init__(self, directory: Path, count: int) -> None:
-        super().__init__(f"{count} blobs in {directory} are gone after a sync that failed; the log has them")
+        super().__init__(
+            f"{count} blobs (job scripts or environments) in {directory} were lost after a failed fsync; the Raft "
+            "log has copies"
+        )
 
 
 class StateDirHeld(StorageError):
@@ -52,7 +55,9 @@ class StateDirHeld(StorageError):
 
     def __init__(self, path: Path, pid: int | None, host: str | None, since: str | None) -> None:
         who = f"process {pid} on {host}, running since {since}" if pid else "another process"
-        super().__init__(f"state directory {path} is in use by {who}; stop that one first or give this one its own")
+        super().__init__(
+            f"state directory {path} is in use by {who}; stop that process or use a different state directory"
+        )
         self.path, self.pid, self.host, self.since = path, pid, host, since
 
 

@@ -20,7 +20,7 @@ __all__ = ["check_free", "found"]
 
 _STAGING = "founding.tmp"
 _INDEX = _TERM = 1
-_ADVICE = "start the controller on it, or move what is there aside with --force"
+_ADVICE = "start the controller with that state, or use --force to move it aside"
 
 
 def check_free(directory: Path, force: bool = False) -> None:
@@ -61,4 +61,4 @@ def found(
                     make_directory(staging / RESTORED_HISTORY)
                 HardStateFile(staging / "raft" / "hard_state").save(HardState(_TERM))
     except OSError as error:
-        raise from_os_error("founding a cluster in", directory, error) from error
+        raise from_os_error("creating the initial cluster state in", directory, error) from error

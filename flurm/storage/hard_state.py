@@ -21,8 +21,8 @@ from flurm.storage.files import make_directory, remove_leftovers, write_atomical
 IDENTITY = "identity"
 _CRC_SIZE = 4
 ADVICE = (
-    "This member no longer knows whom it voted for. A cluster of one may restore the file from a backup; a member of "
-    "several has to be removed from the cluster and added again."
+    "This controller has lost the record of its Raft term and vote. Restore a single controller from a backup. If "
+    "there are several controllers, remove this one from the cluster and add it again."
 )
 
 

@@ -94,10 +94,8 @@ class Store:
 
     def _check_whole(self) -> None:
         if (self.directory / RESTORING).exists():
-            problem = f"restoring a backup to {self.directory}, or clearing it, was cut short"
-            raise StorageError(
-                f"{problem}: do it again with `flurm backup restore --force FILE`, or `flurm slurmctld -c`"
-            )
+            problem = f"restoring a backup to {self.directory}, or clearing that directory, was interrupted"
+            raise StorageError(f"{problem}: repeat `flurm backup restore --force FILE` or `flurm slurmctld -c`")
 
     def _open_newest(self) -> None:
         newest = self.snapshots.newest_info()
@@ -177,9 +175,11 @@ class Store:
         segments = SegmentLog(self.directory / "raft", index, term, segment_bytes, device)
         base_index, _ = segments.base
         if base_index > index:
-            problem = f"expected entry {index + 1}, found {segments.first_index} as the first one"
+            problem = f"expected entry {index + 1}, but the Raft log starts at entry {segments.first_index}"
             reasons = "".join(f" {damaged}" for damaged in newest.damaged)
-            advice = f"The log begins after the newest snapshot that can be read.{reasons} Restore a backup."
+            advice = (
+                f"Entries are missing between the newest readable snapshot and the Raft log.{reasons} Restore a backup."
+            )
             raise CorruptLog(segments.directory, 0, problem, advice)
         if not segments.holds(index, term):
             self.blobs.sync()
@@ -189,17 +189,26 @@ class Store:
     def _report(self, newest: NewestInfo) -> None:
         for damaged in newest.damaged:
             aside = damaged.path.rename(damaged.path.with_suffix(".damaged"))
-            log.error("snapshot damaged, using the one before", reason=str(damaged), moved_to=str(aside))
+            log.error("snapshot is damaged; using the previous snapshot", reason=str(damaged), moved_to=str(aside))
         for missing in self.blobs.packs.damaged:
-            log.warning("blob unreadable", reason=str(missing))
+            log.warning("stored job script or environment is unreadable", reason=str(missing))
         for torn in self.blobs.packs.torn:
-            log.info("blobs torn off before they were durable; the log has them", reason=str(torn))
+            log.info(
+                "job scripts or environments were incompletely written; recovering them from the Raft log",
+                reason=str(torn),
+            )
         tail = self.segments.torn
         if tail is not None:
-            log.warning("torn tail cut off", file=tail.path, offset=tail.offset, bytes=tail.length, why=tail.problem)
+            log.warning(
+                "discarded an incomplete write at the end of the Raft log",
+                file=tail.path,
+                offset=tail.offset,
+                bytes=tail.length,
+                why=tail.problem,
+            )
 
 
 def check_holds_state(directory: Path) -> None:
     """Raises StorageError where ``directory`` has neither a state nor one that a restore has left half replaced."""
     if not ((directory / "raft").is_dir() or (directory / RESTORING).exists()):
-        raise StorageError(f"{directory} holds no state of a cluster")
+        raise StorageError(f"{directory} contains no cluster state")

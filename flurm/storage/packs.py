@@ -36,7 +36,7 @@ _CRC = struct.Struct("<I")
 _OVERHEAD = _HEAD.size + _CRC.size
 _NAME = "pack-{:010d}.blobs"
 _SYNCED = struct.Struct("<QQ")
-_ADVICE = "Restore it from a backup or submit the job that needs it again."
+_ADVICE = "Restore the file from a backup, or resubmit the job that needs it."
 
 
 class _Place(NamedTuple):
@@ -96,7 +96,7 @@ class PackFiles:
         try:
             self._open()
         except OSError as error:
-            raise from_os_error("opening packs in", directory, error) from error
+            raise from_os_error("opening blob pack files in", directory, error) from error
 
     def __contains__(self, digest: str) -> bool:
         return digest in self._places
@@ -181,7 +181,7 @@ class PackFiles:
                 self._suspect.update(kept.keys() & self._volatile.keys())
                 if self._number in unsynced:
                     self._close_pack()
-            raise from_os_error("syncing packs in", self.directory, error) from error
+            raise from_os_error("syncing blob pack files in", self.directory, error) from error
         finally:
             for fd in unsynced.values():
                 os.close(fd)
@@ -202,7 +202,7 @@ class PackFiles:
                 return self.get(digest)
             raise from_os_error("reading", path, error) from error
         if hashlib.sha256(data).hexdigest() != digest:
-            raise CorruptBlob(path, place.offset, f"expected content with SHA-256 {digest}, found other", _ADVICE)
+            raise CorruptBlob(path, place.offset, f"checksum mismatch: expected content with SHA-256 {digest}", _ADVICE)
         return data
 
     def forget(self, digests: Iterable[str]) -> None:
@@ -389,13 +389,13 @@ class PackFiles:
             unsure = (number, offset) >= synced
             lost = self.torn if unsure else self.damaged
             if not intact or start + length > len(data):
-                problem = f"expected a blob, found {len(data) - offset} other bytes"
-                lost.append(CorruptBlob(path, offset, problem, "They were left alone."))
+                problem = f"expected a blob record, found {len(data) - offset} bytes of invalid data"
+                lost.append(CorruptBlob(path, offset, problem, "The invalid bytes were left in the file."))
                 return offset
             if not unsure or hashlib.sha256(data[start : start + length]).digest() == digest:
                 self._places[digest.hex()] = _Place(number, start, length)
             else:
-                problem = f"expected content with SHA-256 {digest.hex()}, found other"
+                problem = f"checksum mismatch: expected content with SHA-256 {digest.hex()}"
                 lost.append(CorruptBlob(path, start, problem, _ADVICE))
             offset = start + length
         return offset

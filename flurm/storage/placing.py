@@ -32,7 +32,7 @@ class NotEmpty(StorageError):
     """There is a cluster's state where another one was to be put."""
 
     def __init__(self, directory: Path, advice: str) -> None:
-        super().__init__(f"{directory} already holds the state of a cluster; {advice}")
+        super().__init__(f"{directory} already contains a cluster state; {advice}")
 
 
 def check_empty(directory: Path, advice: str) -> None:
@@ -61,7 +61,9 @@ def staged(directory: Path, name: str) -> Iterator[Path]:
     handle = os.open(staging, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         if os.fstat(handle).st_uid != os.geteuid():
-            raise PermissionError(errno.EPERM, "somebody has put another directory there", str(staging))
+            raise PermissionError(
+                errno.EPERM, "the staging directory was replaced by one that another user owns", str(staging)
+            )
         is_ours = directory.stat().st_uid in (0, os.geteuid())
         building = staging if is_ours else Path(f"/proc/self/fd/{handle}")  # wherever its owner moves it
         yield building

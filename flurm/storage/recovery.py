@@ -106,7 +106,9 @@ def _judge(path: Path, data: bytes, used: int, scan: Scan, problem: str, is_last
         return
     start, record = following
     if record.starts_batch or not _misses_a_sector(data, scan.end, start):
-        readable = f"{problem}, yet entry {record.entry.index} behind it is readable"
+        readable = (
+            f"{problem}, but the later entry {record.entry.index} is readable, so this is not an interrupted write"
+        )
         raise CorruptLog(path, scan.end, readable, DAMAGE_ADVICE)
 
 

@@ -100,7 +100,7 @@ class SegmentLog:
             if not self._segments:
                 self._begin_segment(base_index + 1)
         except OSError as error:
-            raise from_os_error("opening the log in", directory, error) from error
+            raise from_os_error("opening the Raft log in", directory, error) from error
 
     @property
     def first_index(self) -> int:
@@ -183,7 +183,7 @@ class SegmentLog:
                 self._open_last()
                 sync_directory(self.directory)
         except OSError as error:
-            raise self._poisoned(f"cutting the log in {self.directory}", error) from error
+            raise self._poisoned(f"truncating the Raft log in {self.directory}", error) from error
         segment = self._segments[-1]
         position = first - segment.first_index
         self._cut(segment, segment.offsets[position])
@@ -199,7 +199,7 @@ class SegmentLog:
                 del self._segments[0]
                 sync_directory(self.directory)
         except OSError as error:
-            raise from_os_error("compacting the log in", self.directory, error) from error
+            raise from_os_error("compacting the Raft log in", self.directory, error) from error
 
     def reset(self, base_index: int, base_term: int) -> None:
         """Forget every entry and go on after (``base_index``, ``base_term``), which a snapshot covers."""
@@ -212,7 +212,7 @@ class SegmentLog:
             self._last_term = base_term
             self._begin_segment(base_index + 1)
         except OSError as error:
-            raise self._poisoned(f"resetting the log in {self.directory}", error) from error
+            raise self._poisoned(f"resetting the Raft log in {self.directory}", error) from error
 
     def read(self, first: int, last: int) -> Iterator[Entry]:
         """The entries from ``first`` to ``last``, both included; all of them must be held."""
@@ -233,16 +233,18 @@ class SegmentLog:
                 self._trim()
             os.close(self._fd)
             self._fd = -1
-        self._poison = self._poison or "it was closed"
+        self._poison = self._poison or "the log was closed"
 
     def _encode(self, entries: Sequence[Entry]) -> list[bytes]:
         index, term = self.last_index, self._last_term
         for entry in entries:
             if entry.index != index + 1 or entry.term < term:
                 follows = f"entry {entry.index} of term {entry.term} does not follow {index} of term {term}"
-                raise ValueError(f"{follows}: the log takes entries in order and without gaps")
+                raise ValueError(f"{follows}: Raft log entries must be appended in order and without gaps")
             if len(entry.payload) > PAYLOAD_MAX:
-                raise ValueError(f"entry {entry.index} has {len(entry.payload)} bytes, at most {PAYLOAD_MAX} are taken")
+                raise ValueError(
+                    f"Raft log entry {entry.index} has {len(entry.payload)} bytes; the limit is {PAYLOAD_MAX}"
+                )
             index, term = entry.index, entry.term
         return [encode_record(entry, starts_batch=not position) for position, entry in enumerate(entries)]
 
@@ -250,7 +252,7 @@ class SegmentLog:
         try:
             self._begin_segment(self.last_index + 1)
         except OSError as error:
-            raise from_os_error("beginning a segment in", self.directory, error) from error
+            raise from_os_error("creating a Raft log segment in", self.directory, error) from error
 
     def _begin_segment(self, first_index: int) -> None:
         path = self.directory / _NAME.format(first_index)
@@ -297,7 +299,7 @@ class SegmentLog:
         try:
             self._device.truncate(self._fd, size)
         except OSError as error:
-            raise self._poisoned(f"cutting {segment.path} back to {size} bytes", error) from error
+            raise self._poisoned(f"truncating {segment.path} to {size} bytes", error) from error
         segment.end = size
 
     def _sync(self, segment: _Segment) -> None:
@@ -308,11 +310,13 @@ class SegmentLog:
 
     def _poisoned(self, doing: str, error: OSError) -> LogPoisoned:
         self._poison = f"{doing} failed: {error.strerror or error}"
-        return LogPoisoned(f"{self._poison}; what the file holds is unknown, open the log anew")
+        return LogPoisoned(f"{self._poison}; the file's contents are uncertain, so the Raft log must be reopened")
 
     def _check_usable(self) -> None:
         if self._poison is not None:
-            raise LogPoisoned(f"the log in {self.directory} cannot be written: {self._poison}; open it anew")
+            raise LogPoisoned(
+                f"the Raft log in {self.directory} cannot be written: {self._poison}; it must be reopened"
+            )
 
     def _read_last_term(self) -> int:
         segment = self._segments[-1]
@@ -327,7 +331,7 @@ class SegmentLog:
             data = _read_from_disk(path)
             scan = scan_segment(path, data, is_last=path == paths[-1])
             if scan is None:
-                self.torn = TornTail(str(path), 0, len(data), "the segment's creation was cut short")
+                self.torn = TornTail(str(path), 0, len(data), "the creation of this Raft log segment was interrupted")
                 path.unlink()
                 sync_directory(self.directory)
                 break
@@ -345,7 +349,7 @@ class SegmentLog:
         expected = self._segments[-1].last_index + 1 if self._segments else scan.first_index
         if scan.first_index != expected or path.name != _NAME.format(expected):
             problem = f"expected the segment that begins with entry {expected}, found {scan.first_index}"
-            advice = "A segment is missing or was renamed: put it back or restore the directory from a backup."
+            advice = "A Raft log segment is missing or was renamed: put it back, or restore a backup."
             raise CorruptLog(path, 0, problem, advice)
 
 

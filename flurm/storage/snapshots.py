@@ -128,7 +128,7 @@ class SnapshotStore:
                 path.replace(target)
             sync_directory(self.directory)
         except OSError as error:
-            raise from_os_error("putting in place", target, error) from error
+            raise from_os_error("installing snapshot", target, error) from error
         self._drop_old()
         return msgspec.structs.replace(info, configuration=info.configuration or configuration, path=target)
 
@@ -174,7 +174,7 @@ class SnapshotStore:
         try:
             content = b"".join(chunks)
         except zlib.error as error:
-            raise CorruptSnapshot(path, 0, f"its content cannot be read: {error}", _ADVICE) from error
+            raise CorruptSnapshot(path, 0, f"the snapshot cannot be decompressed: {error}", _ADVICE) from error
         except OSError as error:
             raise from_os_error("reading", path, error) from error
         return Snapshot(header.index, header.term, content, header.configuration)
@@ -270,7 +270,7 @@ def _read_header(path: Path, file: BinaryIO) -> _Header:
     magic, version = _START.unpack(start) if len(start) == _START.size else (start, 0)
     if magic != _MAGIC or version not in _HEADERS:
         problem = f"expected a snapshot of format version 1 or {_VERSION}, found {magic!r} of version {version}"
-        raise CorruptSnapshot(path, 0, problem, f"{_ADVICE} One that a newer release wrote needs that release.")
+        raise CorruptSnapshot(path, 0, problem, f"{_ADVICE} If a newer release wrote the snapshot, use that release.")
     layout = _HEADERS[version]
     data = start + file.read(layout.size - _START.size)
     fields = layout.unpack(data) if len(data) == layout.size else (0, 0, 0, 0, 0)
@@ -286,7 +286,9 @@ def _read_header(path: Path, file: BinaryIO) -> _Header:
         configuration = Configuration.decode(encoded) if encoded else None
         return _Header(index, term, Compression(compression), configuration)
     except (ValueError, msgspec.DecodeError) as error:
-        raise CorruptSnapshot(path, 0, str(error), "It was written by a newer release: use that one.") from error
+        raise CorruptSnapshot(
+            path, 0, str(error), "The snapshot was written by a newer release: use that release."
+        ) from error
 
 
 def _read_content(path: Path, file: BinaryIO) -> Iterator[bytes]:

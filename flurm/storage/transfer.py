@@ -120,7 +120,9 @@ class Incoming:
         try:
             self._open(chunk)
             if chunk.offset > self._end:
-                return ChunkFailed(chunk.index, self._end, f"the pieces before byte {chunk.offset} are missing")
+                return ChunkFailed(
+                    chunk.index, self._end, f"the snapshot chunks before byte {chunk.offset} are missing"
+                )
             self._write(chunk.data[self._end - chunk.offset :])
             return self._place(chunk) if chunk.done else ChunkStored(chunk.index, self._end)
         except CorruptSnapshot as error:
@@ -180,8 +182,8 @@ class Incoming:
         path = self._path(self._part)
         info = self._snapshots.check(path)
         if (info.index, info.term) != self._part:
-            problem = f"expected the snapshot of {self._part}, found that of ({info.index}, {info.term})"
-            raise CorruptSnapshot(path, 0, problem, "It will be sent again.")
+            problem = f"expected the snapshot with index and term {self._part}, found ({info.index}, {info.term})"
+            raise CorruptSnapshot(path, 0, problem, "The leader will send the snapshot again.")
         info = self._snapshots.take_over(path, chunk.configuration)
         self._placed = self._part
         self.close()

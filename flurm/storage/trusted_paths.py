@@ -34,7 +34,7 @@ def open_file(path: Path, flags: int, mode: int = 0o600) -> int:
             handle = os.open(name, flags | os.O_CLOEXEC | _no_link(parent), mode, dir_fd=parent)
             if _is_planted(os.fstat(parent), os.fstat(handle)):
                 os.close(handle)
-                raise PermissionError(errno.EPERM, "it is a hard link to a file of somebody else")
+                raise PermissionError(errno.EPERM, "refusing to open a hard link to another user's file")
             return handle
         finally:
             os.close(parent)
@@ -130,7 +130,11 @@ def _link(directory: int, name: str, path: Path) -> Path | None:
         return None
     uid, target = link
     if not _is_trusted(os.fstat(directory), uid):
-        raise PermissionError(errno.EPERM, f"user {uid} has put the link {name} there", str(path))
+        raise PermissionError(
+            errno.EPERM,
+            f"refusing to follow the symbolic link {name}, which is owned by untrusted user {uid}",
+            str(path),
+        )
     return Path(target)
 
 

@@ -93,7 +93,7 @@ class LogWriter:
         self._queue: queue.SimpleQueue[_Request] = queue.SimpleQueue()
         self._epoch = 0
         self._crash: Exception | None = None
-        self._thread = helper("writes the log", self._run)
+        self._thread = helper("writes the Raft log", self._run)
 
     def start(self) -> None:
         """Begin to write."""
@@ -105,7 +105,7 @@ class LogWriter:
         Raises queue.Full, LogPoisoned where the writer has crashed.
         """
         if self._crash is not None:
-            raise LogPoisoned(f"the log writer crashed, open the log anew: {self._crash!r}")
+            raise LogPoisoned(f"the Raft log writer crashed, so the log must be reopened: {self._crash!r}")
         self._put(work)
 
     def compact(self, upto: int) -> None:
@@ -126,14 +126,14 @@ class LogWriter:
         self._queue.put(_Stop())
         self._thread.join(timeout_s)
         if self._thread.is_alive():
-            raise StorageError(f"the log writer did not finish within {timeout_s:g} s: the device does not answer")
+            raise StorageError(f"the Raft log writer did not finish within {timeout_s:g} s: the disk is not responding")
 
     def _run(self) -> None:
         try:
             while self._work(self._queue.get()):
                 pass
         except Exception as error:
-            log.exception("log writer crashed")
+            log.exception("Raft log writer crashed")
             self._crash, self.refused_epoch = error, self._epoch
             self._notify(AppendFailed(0, FailureKind.POISONED, f"the log writer crashed: {error!r}", self._epoch))
 
@@ -193,11 +193,13 @@ class LogWriter:
         self.counters.failures += 1
         self.counters.failure = str(error)
         kind = _failure_kind(error)
-        log.error("append refused", reason=str(error), kind=kind.value, last_index=self._segments.last_index)
+        log.error(
+            "cannot append to the Raft log", reason=str(error), kind=kind.value, last_index=self._segments.last_index
+        )
         self._notify(AppendFailed(self._segments.last_index, kind, str(error), self._epoch))
 
     def _store_chunk(self, chunk: StoreChunk) -> None:
-        assert self._incoming is not None, "this writer takes no snapshots"
+        assert self._incoming is not None, "this log writer is not set up to receive snapshots"
         stored = self._incoming.store(chunk)
         if isinstance(stored, SnapshotInfo):
             self._begin_after(stored, chunk)
@@ -214,10 +216,10 @@ class LogWriter:
                 self._segments.reset(snapshot.index, snapshot.term)
         except StorageError as error:
             # The log no longer fits the snapshot: nothing may be written to it until storage is opened anew.
-            self._segments.poison(f"beginning the log after snapshot {snapshot.index} failed: {error}")
-            self._refuse(LogPoisoned(f"the log does not begin after snapshot {snapshot.index}: {error}"))
+            self._segments.poison(f"resetting the Raft log after snapshot {snapshot.index} failed: {error}")
+            self._refuse(LogPoisoned(f"cannot reset the Raft log after snapshot {snapshot.index}: {error}"))
             return
-        log.info("snapshot received", index=snapshot.index, term=snapshot.term, bytes=snapshot.size)
+        log.info("snapshot received from the leader", index=snapshot.index, term=snapshot.term, bytes=snapshot.size)
         self._notify(SnapshotStored(snapshot.index, snapshot.term, snapshot.configuration or chunk.configuration))
 
     def _compact(self, upto: int) -> None:
@@ -225,7 +227,7 @@ class LogWriter:
             self._segments.truncate_prefix(upto)
         except StorageError as error:
             # The log is merely longer than it has to be; the next snapshot tries again.
-            log.warning("log not compacted", upto=upto, reason=str(error))
+            log.warning("Raft log compaction failed; will retry after the next snapshot", upto=upto, reason=str(error))
 
     def _count(self, entries: list[Entry]) -> None:
         self.counters.failure = None if entries else self.counters.failure

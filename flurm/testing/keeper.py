@@ -117,7 +117,7 @@ def _is_up(cluster: Cluster, home: Path, daemons: dict[str, subprocess.Popen[byt
     for name, daemon in daemons.items():
         if daemon.poll() is not None:
             said = _last_words(home, name)
-            raise (_PortTaken if re.search("has the port|in use", said) else Error)(f"{name} has ended: {said}")
+            raise (_PortTaken if "in use" in said else Error)(f"{name} has ended: {said}")
     try:
         unfit = [node for node in cluster.nodes() if node.state != "IDLE" or node.flags]
     except Error:

@@ -52,7 +52,7 @@ def write(directory: Path, bundle: Bundle, *, force: bool = False) -> list[Path]
     paths = {directory / name: content for name, content in bundle.files.items()}
     taken = [path for path in paths if path.exists()]
     if taken and not force:
-        raise CertificateError(f"{taken[0]} exists already; --force overwrites it")
+        raise CertificateError(f"{taken[0]} already exists; use --force to overwrite it")
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with contextlib.ExitStack() as stack:
@@ -81,34 +81,34 @@ def _draft(draft: Path, path: Path, content: bytes) -> None:
 
 def read_authority(directory: Path) -> Authority:
     """The authority in a directory. Raises CertificateError."""
-    certificate = read_certificate(directory / CA, f"make an authority with `flurm cert ca {directory}`")
+    certificate = read_certificate(directory / CA, f"create a certificate authority with `flurm cert ca {directory}`")
     if Description.of(certificate).kind != "authority":
-        raise CertificateError(f"{directory / CA} is not the certificate of an authority made by `flurm cert ca`")
-    data = _read(directory / CA_KEY, "only who has the authority's key can issue certificates")
+        raise CertificateError(f"{directory / CA} is not a CA certificate created by `flurm cert ca`")
+    data = _read(directory / CA_KEY, "issuing certificates requires the CA's private key")
     try:
         key = load_pem_private_key(data, None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise CertificateError(f"{directory / CA_KEY} holds no private key in PEM without a passphrase") from error
+        raise CertificateError(f"{directory / CA_KEY} does not contain an unencrypted PEM private key") from error
     if key.public_key() != certificate.public_key():
         raise CertificateError(f"{directory / CA_KEY} is not the key of {directory / CA}")
     return Authority(certificate, key)
 
 
-def read_certificate(path: Path, remedy: str = "name a certificate in PEM") -> x509.Certificate:
+def read_certificate(path: Path, remedy: str = "specify a PEM certificate file") -> x509.Certificate:
     """The first certificate in a file. Raises CertificateError."""
     data = _read(path, remedy)
     try:
         return x509.load_pem_x509_certificate(data)
     except ValueError as error:
-        raise CertificateError(f"{path} holds no certificate in PEM") from error
+        raise CertificateError(f"{path} does not contain a PEM certificate") from error
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
     """All certificates in a file. Raises CertificateError."""
     try:
-        return x509.load_pem_x509_certificates(_read(path, "name a file of certificates in PEM"))
+        return x509.load_pem_x509_certificates(_read(path, "specify a file of PEM certificates"))
     except ValueError as error:
-        raise CertificateError(f"{path} holds no certificate in PEM") from error
+        raise CertificateError(f"{path} does not contain a PEM certificate") from error
 
 
 def describe(path: Path) -> Description:

@@ -163,7 +163,7 @@ def test_a_database_that_was_made_anew_gets_its_tables_without_a_restart(tmp_pat
 def test_a_damaged_history_is_named_with_what_to_do(tmp_path):
     (tmp_path / "accounting").mkdir()
     (tmp_path / "accounting/history.db").write_bytes(b"x" * 4096)
-    with pytest.raises(Away, match=r"accounting/history.db is damaged .* move it away"):
+    with pytest.raises(Away, match=r"accounting/history.db is damaged .* move the database file away"):
         Books(tmp_path).database()
 
 
@@ -179,7 +179,9 @@ def test_who_waits_for_the_history_of_a_backup_is_told_so_and_not_that_the_datab
     monkeypatch.setattr("flurm.accounting.books.PATIENCE_S", 0)
     monkeypatch.setattr(pages, "load", load)
     books.current()
-    assert told == [f"the history is being read in from the backup ({percent} % so far)" for percent in (0, 50)]
+    assert told == [
+        f"the accounting history is being restored from the backup ({percent} % so far)" for percent in (0, 50)
+    ]
     assert books.long_work is None
 
 
@@ -271,7 +273,7 @@ def test_usage_stays_when_its_jobs_are_purged_and_an_archive_brings_them_back(tm
     purge.load(books.database(), archive)
     assert contents(books)["flurm_jobs"][:2] == whole
     archive.write_bytes(archive.read_bytes()[:-9])
-    with pytest.raises(ValueError, match="no whole archive"):
+    with pytest.raises(ValueError, match="not a complete FLURM accounting archive"):
         purge.load(books.database(), archive)
 
 

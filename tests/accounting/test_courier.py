@@ -31,7 +31,7 @@ def test_a_report_that_the_wire_cannot_hold_keeps_no_other_waiting():
     with capture_logs() as said:
         Courier._send(SimpleNamespace(_inherited={}), SimpleNamespace(version=NEWEST, ask=ask), told)
     assert sent == [1, 3]
-    assert [each["job"] for each in said if each["event"] == "a report is left out"] == [2]
+    assert [each["job"] for each in said if each["event"] == "accounting record cannot be encoded; dropping it"] == [2]
 
 
 def test_steps_of_a_job_that_has_shrunk_under_another_controller_end_in_its_earlier_record():

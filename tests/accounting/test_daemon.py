@@ -95,7 +95,7 @@ def test_a_database_of_postgresql_that_cannot_hold_every_name_is_refused():
             url = f"postgresql://postgres@127.0.0.1/{encoding}"
             opening = f"from flurm.accounting.history.database import Database; Database({url!r})"
             said = office.tries(f'{sys.executable} -c "{opening}"', host=True).stderr
-            assert f"its encoding {encoding} cannot hold every job's name" in said
+            assert f"encoding {encoding} cannot represent all job names" in said
 
 
 @pytest.mark.keys("AccountingStorageBackupHost")
@@ -119,7 +119,7 @@ def test_two_clusters_share_a_daemon_but_no_name_and_one_that_was_removed_comes_
         other = "sed 's/=6817/=6827/; s/17003-17004/18003-18004/; s/17001-17002/18001-18002/' /etc/slurm/slurm.conf"
         office.does(f"{other} > other.conf; mkdir -p /mnt/cluster/state")
         office.spawn(["slurmctld", "-D", "-f", "/mnt/root/other.conf"], "/mnt/cluster/ctld.out.log")
-        office.until("grep -q 'has another controller already' /mnt/cluster/dbd.log")
+        office.until("grep -q 'already has another controller' /mnt/cluster/dbd.log")
         office.does("srun true")
         await_completed(office, 1)
         end(office, "$(cat /mnt/cluster/slurmctld.pid)", "KILL")

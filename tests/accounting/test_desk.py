@@ -195,7 +195,7 @@ def test_a_removal_takes_no_more_than_was_shown(ledger):
     first = ledger.client()
     first(Dbd.DBD_REMOVE_ASSOCS, w.DbAssocCond(["physics"]))
     ledger.add("physics", "ben")
-    with pytest.raises(TurnedDown, match="more than was shown"):
+    with pytest.raises(TurnedDown, match="more records than were shown"):
         first()
     assert ledger.registry().association("cluster", "physics", "ann")
 

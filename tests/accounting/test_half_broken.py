@@ -199,7 +199,7 @@ def test_a_daemon_that_has_lost_its_database_is_told_of_the_cluster_and_its_runn
         office.until(shown("long|RUNNING true|COMPLETED true|COMPLETED"))
         office.does("scancel -n long")
         office.until(shown("long|CANCELLED by 0 true|COMPLETED true|COMPLETED"))
-        assert office.read("/mnt/cluster/flurm.out.log").count("lacks running jobs") == 1
+        assert office.read("/mnt/cluster/flurm.out.log").count("running jobs are missing") == 1
 
 
 @with_servers

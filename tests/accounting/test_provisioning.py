@@ -233,7 +233,7 @@ def test_a_coordinator_does_not_pass_the_limit_above_in_small_steps(sacctmgr, le
     sacctmgr("modify user ann set maxtres=cpu=4")
     ledger.coordinate("lab", "ann")
     more = wire.DbdModifyAssocs(wire.DbAssocCond(user_list=["ann"]), wire.DbAssocMembers(max_tres_pj="1=+2"))
-    with pytest.raises(TurnedDown, match="no more than"):
+    with pytest.raises(TurnedDown, match="cannot grant limits"):
         ledger.client(UIDS["ann"])(Dbd.DBD_MODIFY_ASSOCS, more)
 
 

@@ -41,7 +41,7 @@ def test_nobody_is_let_in_with_another_key_or_with_nonsense(controller):
         opened(controller, 0, MungeKey(b"another" * 9))
     with socket.create_connection(controller.listener.address, 10) as raw:
         raw.sendall((5).to_bytes(4) + (6500).to_bytes(2) + b"???")
-        assert b"opens no connection" in raw.recv(1000)
+        assert b"Invalid request to open" in raw.recv(1000)
 
 
 def test_who_holds_many_connections_keeps_only_himself_out(controller, monkeypatch):
@@ -56,9 +56,9 @@ def test_who_holds_many_connections_keeps_only_himself_out(controller, monkeypat
 
 def test_a_time_that_no_calendar_has_and_a_report_of_another_controller_are_refused(controller):
     with opened(controller, 0) as root:
-        with pytest.raises(TurnedDown, match="cannot be answered"):
+        with pytest.raises(TurnedDown, match="cannot be processed"):
             root.ask(Dbd.DBD_GET_CLUSTERS, w.DbClusterCond(with_usage=1, usage_start=1 << 60))
-        with pytest.raises(TurnedDown, match="takes flurmdbd"):
+        with pytest.raises(TurnedDown, match="requires flurmdbd"):
             root.ask(Dbd.DBD_JOB_START, w.DbdJobStart())
         assert is_served(root)
 

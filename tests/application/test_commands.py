@@ -265,7 +265,7 @@ def test_a_start_without_room_for_a_process_does_not_blame_the_log(tmp_path, mon
 
 
 def test_a_state_directory_whose_name_is_no_utf8_is_refused_by_name(tmp_path):
-    with pytest.raises(StartFailed, match="expected a name in UTF-8"):
+    with pytest.raises(StartFailed, match="not valid UTF-8"):
         make_directories(Config(state_dir=f"{tmp_path}/caf\udce9"))
 
 

@@ -244,7 +244,7 @@ def test_what_takes_a_restart_stays_until_then_and_is_told(tmp_path):
         before = application.config.http_host
         assert reconfigured(application, 'http_host = "127.0.0.9"\nkill_wait = 9\n') == Done()
         assert (application.config.http_host, application.config.kill_wait) == (before, 9)
-        told = [each["key"] for each in logs if each["event"] == "takes a restart of this controller"]
+        told = [each["key"] for each in logs if each["event"] == "restart the controller to apply the changed setting"]
         assert told == ["http_host"]
         assert ask(application.config, "/api/status?now")["awaits_restart"] == ["http_host"]
         assert reconfigured(application, "") == Done()

@@ -74,7 +74,10 @@ def test_a_founder_whose_file_has_it_elsewhere_is_told_how_to_move(tmp_path, mon
         try:
             told = flurm("start", path).output
             assert f"knows this controller at {old}" in told and all(step in told for step in steps)
-            assert f"at {old}: to move it, `flurm cluster remove c3` first" in flurm(steps[1], leaders).output
+            assert (
+                f"at {old}; to change its address, run `flurm cluster remove c3` first"
+                in flurm(steps[1], leaders).output
+            )
             assert [flurm(step, leaders).exit_code for step in steps] == [0, 0]
             until(lambda: flurm("status", path).exit_code == 0)
         finally:
@@ -98,7 +101,7 @@ def test_the_columns_of_the_members_keep_their_order_where_the_first_is_down(tmp
 @thorough_only
 def test_a_founder_that_is_added_is_said_to_be_told_only_where_it_is(tmp_path, monkeypatch):
     def refusal():
-        with pytest.raises(Refused, match="c2 is a member already") as refused:
+        with pytest.raises(Refused, match="c2 is already a member") as refused:
             Members(three.controllers["c1"].system).add("c2", three.raft_address("c2"))
         return str(refused.value).partition("added, ")[2]
 

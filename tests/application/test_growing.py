@@ -94,7 +94,7 @@ def test_one_that_is_told_of_the_others_before_they_are_added_gets_two_that_can_
         for name in ("c2", "c3"):
             start(name, *NAMES, raft_bootstrap=False)
         until(lambda: three.controllers["c1"].system.env.published.in_charge)
-        with pytest.raises(Refused, match="c2 is a member already"):
+        with pytest.raises(Refused, match="c2 is already a member"):
             Members(three.controllers["c1"].system).add("c2", three.raft_address("c2"))
         until(lambda: all(each.system.env.published.members.voters == NAMES for each in three.controllers.values()))
         three.controllers["c1"].stop()
@@ -114,7 +114,7 @@ def test_one_whose_addition_was_interrupted_is_not_said_to_be_removed_while_it_i
             system.call(CONSENSUS, addition, 0.1)
         until(lambda: "c4" in published.members.members)
         monkeypatch.setattr("actors.net.members.PATIENCE_S", 0.5)
-        with pytest.raises(Refused, match="another change"):
+        with pytest.raises(Refused, match="another membership change"):
             Members(system).remove("c4")
 
 
@@ -134,7 +134,7 @@ def test_one_that_has_kept_its_state_is_not_added_to_a_restored_cluster(tmp_path
         three.controllers["c1"].await_service()
         jobs = {three.client("c1").submit("true", priority=0) for _ in range(jobs_since)}
         members = Members(three.controllers["c1"].system)
-        with pytest.raises(Refused, match="c2 has a state that is not this cluster's"):
+        with pytest.raises(Refused, match="c2 has the state of a different cluster"):
             members.add("c2", three.raft_address("c2"))
         three.controllers["c2"].stop()
         for part in ("raft", "snapshots", "blobs"):
@@ -165,7 +165,7 @@ def test_nor_is_one_that_is_started_after_it_was_asked_for(tmp_path, leader):
         starting = threading.Timer(1, three.start_again, ["c2"])
         starting.start()
         try:
-            with pytest.raises(Refused, match="c2 has a state that is not this cluster's"):
+            with pytest.raises(Refused, match="c2 has the state of a different cluster"):
                 members.add("c2", three.raft_address("c2"))
         finally:
             starting.join()

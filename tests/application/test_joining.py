@@ -103,7 +103,7 @@ def test_the_controllers_of_the_configuration_count_before_those_of_the_token(co
     claims = msgspec.structs.replace(read(token), controllers=("127.0.0.1:1",))
     old = tokens.seal(controller.join_door.key, claims, time.time())
     with flurmd(tmp_path, old, "guest3") as node:
-        until(lambda: "not registered" in (tmp_path / "out").read_text(), 30)
+        until(lambda: "node registration failed; will retry" in (tmp_path / "out").read_text(), 30)
         with (tmp_path / "flurm.toml").open("a") as file:
             file.write('[flurm.slurmd]\ncontrollers = ["{}:{}"]\n'.format(*controller.listener.address))
         node.send_signal(signal.SIGHUP)
@@ -126,7 +126,7 @@ def test_no_token_is_made_while_the_authoritys_file_is_being_copied(controller):
     whole = path.read_bytes()
     path.write_bytes(b"")
     try:
-        with pytest.raises(Refused, match=f"{path} holds no certificate"):
+        with pytest.raises(Refused, match=f"{path} does not contain a PEM certificate"):
             JoinTokens(controller.system).create()
     finally:
         path.write_bytes(whole)
@@ -145,7 +145,7 @@ def test_what_does_not_hold_is_refused_with_its_reason(controller):
     unknown = tokens.seal(controller.join_door.key, msgspec.structs.replace(claims, id="no such"), time.time())
     with pytest.raises(JoinFailed, match="this token was revoked, or has expired"):
         fetch_key(claims, unknown, "n")
-    with pytest.raises(JoinFailed, match="expected the name of a node"):
+    with pytest.raises(JoinFailed, match="expected a node name"):
         fetch_key(claims, token, "../n")
     made.revoke(claims.id)
     with pytest.raises(JoinFailed, match="this token was revoked"):
@@ -279,7 +279,7 @@ def test_a_controller_whose_join_port_is_taken_fails_before_it_seems_to_serve(tm
         path = write_config(tmp_path, join_port=other.getsockname()[1])
         application = Application(load(path), path)
         application.before_clients = lambda: pytest.fail("clients were let in")
-        with pytest.raises(StartFailed, match="cannot let nodes join"):
+        with pytest.raises(StartFailed, match="cannot listen for joining nodes"):
             application.start()
 
 
@@ -323,7 +323,7 @@ def test_a_node_that_waits_for_the_key_ends_when_it_is_told_to(controller, tmp_p
         read(JoinTokens(controller.system).create()), doors=(f"127.0.0.1:{free_ports(1)[0]}",)
     )
     with flurmd(tmp_path, tokens.seal(controller.join_door.key, claims, time.time()), "guest") as node:
-        until(lambda: "no controller gives the key yet" in (tmp_path / "out").read_text(), 30)
+        until(lambda: "cannot get the MUNGE key from any controller yet" in (tmp_path / "out").read_text(), 30)
         node.send_signal(number)
         assert node.wait(15) == status
     assert not list((tmp_path / "state").iterdir())

@@ -356,7 +356,7 @@ def test_where_everybody_may_write_there_is_no_socket_unless_files_stay_their_ow
     (place / "open" / "below").mkdir(parents=True)
     (place / "open").chmod(0o777)
     for path in (place / "open" / "socket", place / "open" / "below" / "socket"):
-        with pytest.raises(NotSafe, match="everybody may write to"):
+        with pytest.raises(NotSafe, match="is world-writable"):
             MungeSocket(str(path), KEY)
     service = MungeService(str(place / "open" / "socket"), KEY)
     service.start()
@@ -406,7 +406,7 @@ def test_a_path_that_no_socket_can_have_does_not_keep_the_controller_from_starti
 
 @needs_munge
 def test_the_log_says_whether_the_munged_that_runs_has_our_key(munged):
-    for key, said in ((KEY, "it has the same key"), (MungeKey(bytes(128)), "another key")):
+    for key, said in ((KEY, "which has the same key"), (MungeKey(bytes(128)), "a different key")):
         with structlog.testing.capture_logs() as logged:
             service = MungeService(munged, key)
             service.start()

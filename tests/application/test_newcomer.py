@@ -73,7 +73,7 @@ def test_why_a_newcomer_that_knows_no_member_is_not_added_is_said_on_every_contr
     monkeypatch.setattr("actors.net.foreign_log.START_S", 0.5)
     cluster.hosts["c9"] = "127.0.0.9"
     cluster.newcomer("c4", "127.0.0.4", known=["c9"]).start()
-    with pytest.raises(Refused, match=r"its `controllers` have to name a member that is up \(c1, c2, c3\)"):
+    with pytest.raises(Refused, match=r"its `controllers` setting lists a running member \(c1, c2, c3\)"):
         Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
     until(lambda: "c4" not in cluster.controllers["c2"].system.env.published.members.members)
 

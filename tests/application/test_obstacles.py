@@ -24,7 +24,9 @@ def told(sent, cluster, **env):
 
 def test_a_node_that_answers_and_takes_no_job_is_named():
     sent = agent.Sent(agent.Task(agent.Kind.LAUNCH, "n1", 7), 0, reached=True, done=False, is_stuck=True)
-    assert told(sent, World().cluster) == {"launches": "n1 does not come to job 7: its spool may hang"}
+    assert told(sent, World().cluster) == {
+        "launching jobs": "node n1 is stuck launching job 7: its spool directory may be unresponsive"
+    }
 
 
 @pytest.mark.parametrize("pack_below", [1, 1000], ids=["in a file", "in a pack"])
@@ -47,7 +49,7 @@ def test_a_script_that_is_damaged_here_comes_from_the_controller_that_has_it(tmp
     failing = told(
         sent, SimpleNamespace(jobs={7: None}), store=SimpleNamespace(blobs=stores["c1"]), blob_exchange=exchange
     )
-    assert failing == {"scripts of jobs": "job 7: damaged"}
+    assert failing == {"reading job scripts": "job 7: damaged"}
     stores["c1"].sync()
     stores["c1"].close()
     assert BlobStore(tmp_path / "c1", pack_below).get(digest) == SCRIPT

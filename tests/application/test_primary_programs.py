@@ -57,7 +57,7 @@ def test_a_failure_is_shown_and_keeps_no_later_program_from_running(host):
     (host.place / "fails").touch()
     programs.tell(leads=True)
     until(failures.lasting)
-    assert failures.lasting() == {primary.WORK: f"{host.place}/on ended with 2: no such device"}
+    assert failures.lasting() == {primary.WORK: f"{host.place}/on exited with status 2: no such device"}
     programs.close()
     assert host.told() == ["on", "off"]
 

@@ -28,10 +28,10 @@ REFUSED = [
     ("simulate --seeds 0", WRONG_USAGE, "--seeds"),
     ("simulate --jobs 0", WRONG_USAGE, "--jobs"),
     ("simulate --minutes 0 --trace noise", FAILED, "noise: File exists"),
-    ("storage check none", FAILED, "none holds no state"),
+    ("storage check none", FAILED, "none contains no cluster state"),
     ("backup check noise", FAILED, "noise is damaged"),
     ("backup restore none", FAILED, "none: No such file"),
-    ("cert show noise", FAILED, "noise holds no certificate"),
+    ("cert show noise", FAILED, "noise does not contain a PEM certificate"),
     ("cert ca noise/x", FAILED, "noise/x"),
     ("install-links noise/x", FAILED, "Not a directory"),
     ("install-links --libexec directory directory/bin", FAILED, "would start themselves"),
@@ -84,7 +84,7 @@ def test_a_plan_that_was_edited_wrongly_is_refused_before_it_is_run(place, capsy
 @pytest.mark.parametrize(
     ("keys", "words"),
     [
-        ({"state_dir": "noise"}, "noise is a file, and a directory is needed there"),
+        ({"state_dir": "noise"}, "noise is a file, not a directory"),
         ({"state_dir": "s" * 120}, "too long for the control socket; use at most 96 bytes"),
         ({"log_dir": "noise"}, "noise/flurm.log: Not a directory; set log_dir"),
         ({"slurmctld_host": "203.0.113.9"}, "set slurmctld_host to an address of this host"),
@@ -105,7 +105,7 @@ def test_a_start_without_a_place_for_the_nodes_jobs_fails(place):
     config.write_text(config.read_text() + '[flurm.slurmd]\nspool_dir = "noise"\n')
     done = flurm("start", config=config)
     assert done.returncode == FAILED
-    assert f"slurmd.spool_dir = '{place}/noise': the node daemon cannot keep its jobs there" in done.stderr
+    assert f"slurmd.spool_dir = '{place}/noise': the node daemon cannot use this spool directory" in done.stderr
 
 
 @pytest.mark.parametrize("command", ["client-config", "squeue --help", "squeue -V", "--help", "slurmctld -V"])

@@ -73,5 +73,5 @@ def test_a_log_directory_that_was_removed_is_made_anew_and_nobody_ends(cluster, 
     shutil.rmtree(tmp_path / "log")
     os.kill(node, signal.SIGKILL)
     assert is_alive(until(lambda: pid_of_node(tmp_path), 30))
-    assert "embedded node ended" in (tmp_path / "log" / "flurm.log").read_text()
+    assert "embedded node daemon exited" in (tmp_path / "log" / "flurm.log").read_text()
     assert pid_of_controller(config) == controller

@@ -39,11 +39,11 @@ def test_the_tree_accounts_for_every_thread_that_the_kernel_knows_of():
         (root,) = cluster.ask_http("/api/tree")
         core = next(child for child in root["children"] if child["id"] == "flurm_core_sup")
         threads = {child["id"]: child["threads"] for child in core["children"]}
-        assert threads["flurm_consensus"] == {"writes the log": 1}
-        assert "talks to nodes" in threads["flurm_node_manager"]
-        assert root["threads"]["waits for the end"] == 1
+        assert threads["flurm_consensus"] == {"writes the Raft log": 1}
+        assert "sends requests to nodes" in threads["flurm_node_manager"]
+        assert root["threads"]["waits for a shutdown request"] == 1
         shown = cluster.run("tree").stdout
-        assert "writes the log" in shown and "waits for whole requests" in shown
+        assert "writes the Raft log" in shown and "reads partially received requests" in shown
 
 
 def test_threads_between_controllers_say_what_they_are_for(tmp_path):
@@ -52,7 +52,11 @@ def test_threads_between_controllers_say_what_they_are_for(tmp_path):
         others = {each for each in threading.enumerate() if not isinstance(each, ProcessThread)} - before
         assert not [each.name for each in others if ": " not in each.name]
         purposes = {purpose for owned in by_owner().values() for purpose in owned}
-        assert {"raft to c2", "call to c3", "waits for other controllers"} <= purposes
+        assert {
+            "maintains the raft connection to controller c2",
+            "maintains the call connection to controller c3",
+            "accepts connections from other controllers",
+        } <= purposes
 
 
 @thorough_only

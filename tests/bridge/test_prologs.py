@@ -162,7 +162,9 @@ def test_with_deferbatch_the_script_waits_for_the_prologs_of_all_nodes(flags, wa
     monkeypatch.setattr(agent.output_folder, "is_to_come", lambda *_: True)  # what is asked next
     env = SimpleNamespace(clock=time, config=Config(prolog_flags=frozenset({flags.lower()})), node_uids={})
     agent.Course(agent.Task(Kind.LAUNCH, "n1", job), 0, world.cluster, env, (told := []).append).go_on()
-    assert told[0].error == ("a prolog still runs" if waits else "no folder for the output yet")
+    assert told[0].error == (
+        "the job's prolog is still running" if waits else "the job's output directory does not exist yet"
+    )
 
 
 @pytest.mark.parametrize(

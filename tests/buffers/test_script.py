@@ -91,12 +91,12 @@ def test_who_comes_while_too_many_calls_run_is_told_to_come_again(tmp_path, monk
         ("local f = io.popen('yes'); local line = f:read('*l'); io.close(f); return 1, line", "y"),
         ("return 1, string.rep('x', 1e7)", "x" * calls.MOST_TOLD),
         ("for i = 1, 1e5 do slurm.log_debug('%d', i); print(i) end", None),
-        ("return nil", "it has returned no number"),
-        ("return true", "it has returned no number"),
-        ("return 0, {}", "its second result is no text"),
+        ("return nil", "the burst_buffer.lua function did not return a numeric status"),
+        ("return true", "the burst_buffer.lua function did not return a numeric status"),
+        ("return 0, {}", "the second return value of the burst_buffer.lua function is not a string"),
         ("error('a bug', 0)", "a bug"),
-        ("os.exit(0)", "it has exited with 0"),
-        ("os.execute('kill -SEGV $PPID')", "it was ended by signal 11"),
+        ("os.exit(0)", "the script exited with status 0"),
+        ("os.execute('kill -SEGV $PPID')", "the script was killed by signal 11"),
         ("end slurm_bb_pools = nil do", "missing required function slurm_bb_pools"),
         ("((", "unexpected symbol near 'end'"),
     ],
@@ -110,7 +110,7 @@ def test_whatever_a_function_does_comes_to_an_answer(tmp_path, body, failure):
 @thorough_only
 def test_a_function_that_never_ends_is_killed(tmp_path):
     said = done(tmp_path, Function.SETUP, "function slurm_bb_setup() while true do end end", limit_s=1)
-    assert said.failure == "its time was up, it was killed"
+    assert said.failure == "the program timed out and was killed"
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_a_controller_does_not_start_without_a_script_or_with_one_that_anybody_m
     config, script = with_script(tmp_path, "").config, tmp_path / "burst_buffer.lua"
     buffers.check(config)
     script.chmod(0o666)
-    with pytest.raises(ConfigError, match="written by everybody"):
+    with pytest.raises(ConfigError, match="is world-writable"):
         buffers.check(config)
     script.unlink()
     with pytest.raises(ConfigError, match=r"burst_buffer\.lua"):

@@ -47,7 +47,7 @@ def test_a_cluster_too_many_is_refused_and_nothing_is_changed(ledger):
 
 def test_a_controller_that_keeps_its_own_accounts_refuses_federations(ledger):
     ledger.own_cluster = "cluster"
-    with pytest.raises(TurnedDown, match="takes flurmdbd"):
+    with pytest.raises(TurnedDown, match="requires flurmdbd"):
         federate(ledger, "both", "a")
 
 

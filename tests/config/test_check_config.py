@@ -154,7 +154,7 @@ def test_a_script_that_lacks_its_extra_is_told_and_not_run(tmp_path, monkeypatch
     (tmp_path / "job_submit.lua").write_text("")
     (tmp_path / "job_submit.py").write_text("raise SystemExit")
     (warning,) = told(tmp_path, "slurm.conf", "JobSubmitPlugins=lua,python")["warnings"]
-    assert "JobSubmitPlugins=lua needs FLURM's extra lua" in warning
+    assert "JobSubmitPlugins=lua needs FLURM's optional 'lua' dependencies" in warning
 
 
 def test_the_last_line_does_not_promise_a_start_that_a_script_prevents(tmp_path):

@@ -28,10 +28,10 @@ def test_a_value_an_error_and_what_was_printed_come_back():
     assert console.evaluate("1 / 0").error == "division by zero"
     assert console.evaluate("anser").error == "there is no name 'anser'; did you mean 'answer'?"
     assert console.evaluate("answer.rael").error == "there is no attribute 'rael'; did you mean 'real'?"
-    assert console.evaluate("{}[7]").error == "there is no 7"
+    assert console.evaluate("{}[7]").error == "7 was not found"
     assert console.evaluate("next(iter(()))").error == "stop iteration"
     assert "syntax error" in (console.evaluate("1 +").error or "")
-    assert console.evaluate("raise SystemExit(3)").error == "exit with 3"
+    assert console.evaluate("raise SystemExit(3)").error == "exited with status 3"
 
 
 def test_a_session_keeps_its_variables_and_the_last_value():

@@ -115,7 +115,7 @@ def test_spans_wait_for_a_collector_that_is_busy_and_are_given_up_where_it_refus
     with running(tmp_path, otlp_endpoint=collector.url + "/v1/traces") as application:
         env = application.system.env
         env.export.add([Span("kept", 1.0, 1, {"name": "\udcff"})])
-        assert "HTTP 503" in until(lambda: env.failures.lasting().get("export of spans"), PATIENCE_S)
+        assert "HTTP 503" in until(lambda: env.failures.lasting().get("exporting trace spans"), PATIENCE_S)
         collector.status = 200
         until(lambda: "kept" in [span.name for span in collector.spans], PATIENCE_S)
         assert env.export.dropped == 0

@@ -95,7 +95,7 @@ def test_a_link_that_somebody_else_put_there_is_not_written_through(tmp_path):
     (run / "d.pid").symlink_to(elsewhere)
     for each in (run, run / "d.pid"):
         os.chown(each, 65534, 65534, follow_symlinks=False)
-    with pytest.raises(DaemonError, match=r"user 65534 has put the link d\.pid there"):
+    with pytest.raises(DaemonError, match=r"link d\.pid, which is owned by untrusted user 65534"):
         PidFile(run / "d.pid").take(print)
     assert elsewhere.read_text() == "of root"
 

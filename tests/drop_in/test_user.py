@@ -41,7 +41,7 @@ def test_a_directory_that_its_user_put_a_link_in_place_of_gives_the_user_nothing
     (home / "state").symlink_to(elsewhere)
     for each in (home, home / "state"):
         os.chown(each, uid, -1, follow_symlinks=False)
-    with pytest.raises(PermissionError, match=f"user {uid} has put the link state there"):
+    with pytest.raises(PermissionError, match=f"link state, which is owned by untrusted user {uid}"):
         User(NOBODY, "SlurmUser").own_directory(home / "state")
     assert {each.stat().st_uid for each in (elsewhere, elsewhere / "file")} == {0}
 

@@ -382,7 +382,7 @@ def test_idle_connections_leave_descriptors_for_everything_else():
         job_id = cluster.client.submit("true # " + "x" * 200_000)
         assert cluster.await_end({job_id})[job_id].exit_code == 0
         assert figures.gained()["displaced"] > 500
-        assert "accept failed" not in cluster.log.read_text()
+        assert "cannot accept a client connection" not in cluster.log.read_text()
 
 
 @thorough_only

@@ -165,7 +165,7 @@ def test_a_controller_whose_root_dies_ends_and_can_be_started_again():
         job_id = cluster.client.submit(f"until test -e {gate}; do sleep 0.05; done; exit 8")
         cluster.ask_http("/control/kill/flurm_sup", "POST")
         assert cluster.controller.wait(30) == 1
-        assert "the root supervisor gave up" in cluster.log.read_text()
+        assert "the root supervisor exited after too many process crashes" in cluster.log.read_text()
         cluster.start()
         gate.touch()
         assert cluster.await_end({job_id})[job_id].exit_code == 8 << 8

@@ -81,8 +81,8 @@ def test_a_wish_that_makes_no_sense_is_refused_and_changes_nothing(cluster):
         "add c4 10.0.0.4": "expected host:port",
         "add c4 :6816": "expected host:port",
         "add c4 c4:0": "expected host:port",
-        "add c2 127.0.0.2:6816": "member already",
-        "remove c9": "no member",
+        "add c2 127.0.0.2:6816": "already a member",
+        "remove c9": "not a member",
         "transfer-leadership c9": "does not belong",
     }
     for wish, said in wishes.items():
@@ -152,7 +152,8 @@ def test_a_member_that_was_away_for_long_comes_back_by_a_snapshot(cluster):
     cluster.await_that("it has caught up", lambda: cluster.status(away).get("commit_index", 0) >= commit_index, 60)
     assert cluster.status(leader)["term"] == term, "nobody missed a heartbeat"
     cluster.await_that(
-        "it has the scripts too", lambda: "brought" in cluster.sandbox.read(f"/mnt/cluster/{away}.out.log")
+        "it has the scripts too",
+        lambda: "fetched missing job scripts" in cluster.sandbox.read(f"/mnt/cluster/{away}.out.log"),
     )
     cluster.flurm(f"cluster transfer-leadership {away} --config {cluster.config_of(away)}")
     held = cluster.job_ids()[0]

@@ -60,9 +60,9 @@ def test_nodes_are_in_the_partitions_that_they_name_and_both_sides_say_which_one
         cluster.await_that("the guest has joined", lambda: nodes_of(cluster)["far"] == ["guest"])
         assert nodes_of(cluster) == {"near": ["own"], "far": ["guest"], "other": []}
         cluster.await_end({cluster.client.submit("true", partition="far")})
-        cluster.await_that("its log names the other one", lambda: "no such partition" in log.read_text())
-    (told,) = [line for line in log.read_text().splitlines() if "not in a partition" in line]
+        cluster.await_that("its log names the other one", lambda: "partition does not exist" in log.read_text())
+    (told,) = [line for line in log.read_text().splitlines() if "not added to a partition" in line]
     assert "fra" in told
-    (told,) = [line for line in cluster.log.read_text().splitlines() if "not in a partition" in line]
+    (told,) = [line for line in cluster.log.read_text().splitlines() if "not added to a partition" in line]
     assert "fra" in told
     assert "guest" in told

@@ -19,7 +19,7 @@ pytestmark = [
 
 UNTIL_OTHERS_ARE_ASKED_MS = 2500
 """A controller whose line to the leader is cut finds out when a request is not answered (TRY_S of forwarding.py)."""
-LED = re.compile(r'"term": (\d+), "event": "leader"')
+LED = re.compile(r'"term": (\d+), "event": "elected Raft leader"')
 
 
 def leaders_by_term(cluster: Separated) -> dict[int, set[str]]:

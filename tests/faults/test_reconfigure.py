@@ -75,12 +75,12 @@ def test_a_controller_with_an_old_file_says_so_and_does_not_bring_it_back_when_i
     assert reconfigure(cluster) == (0, "")
     wanted = {"c1": "same", "c2": "DIFFERS", "c3": "same"}
     cluster.await_that("c2 is told of", lambda: configurations(cluster, "c3") == wanted)
-    said = "configuration of the cluster not followed"
+    said = "cannot apply the cluster's new configuration"
     cluster.await_that("c2 says so", lambda: said in cluster.sandbox.read(f"{CLUSTER_DIR}/c2.out.log"))
     assert "c2" in cluster.status("c1")["warning"]
 
     lead_by(cluster, "c2")
-    cluster.await_that("c2 knows", lambda: "which is kept" in cluster.sandbox.read(f"{CLUSTER_DIR}/c2.out.log"))
+    cluster.await_that("c2 knows", lambda: "files are older" in cluster.sandbox.read(f"{CLUSTER_DIR}/c2.out.log"))
     cluster.kill("c2")
     cluster.await_leader(("c1", "c3"), but="c2")
     assert configurations(cluster, "c1") | {"c2": ""} == {"c1": "same", "c2": "", "c3": "same"}

@@ -169,7 +169,9 @@ def test_controllers_are_restarted_one_by_one_on_a_newer_release_and_an_older_on
             f"{PROGRAMS / 'flurm'} cluster add c4 127.0.0.4:6816 --config {cluster.config_of(followers[0])}",
             timeout_s=60,
         )
-        assert added.exit == 1 and f"c4 knows {OLDEST} to {NOW}: upgrade it first" in added.stderr
+        assert (
+            added.exit == 1 and f"c4 supports versions {OLDEST} to {NOW}: upgrade that controller first" in added.stderr
+        )
         assert cluster.command("squeue -h | head -1")
 
 

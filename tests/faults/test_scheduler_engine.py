@@ -157,7 +157,7 @@ def test_a_plugin_that_nobody_has_installed_here_costs_cycles_and_no_process():
         before = system.whereis("flurm_scheduler_engine")
         until(lambda: env.published.cycles is not None and env.published.cycles.trouble)
         assert system.whereis("flurm_scheduler_engine") == before
-        assert "no package here has a scheduler plugin site" in env.published.cycles.trouble
+        assert "scheduler plugin site is not installed" in env.published.cycles.trouble
     finally:
         system.stop()
 

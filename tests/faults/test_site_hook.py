@@ -28,12 +28,14 @@ def test_a_hook_that_raises_costs_the_request_and_is_told(tmp_path):
         cluster.await_node()
         pids = cluster.ask_http("/api/tree")
         for asked in (MessageType.REQUEST_SUBMIT_BATCH_JOB, MessageType.REQUEST_JOB_WILL_RUN):
-            assert "site's job_submit failed" in cluster.client.ask(asked, description("true", name="odd")).err_msg
+            assert (
+                "site's job_submit plugin failed" in cluster.client.ask(asked, description("true", name="odd")).err_msg
+            )
         held = cluster.client.submit("true", priority=0)
         changed = cluster.client.ask(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id=held, comment="odd"))
         assert changed.return_code
         cluster.await_end({cluster.client.submit("true")})
-        told = "failing     job submit plugins: there is no 'comment'"
+        told = "failing     job submit plugins: 'comment' was not found"
         cluster.await_that("it is told", lambda: told in cluster.run("status").stdout)
         assert restarted(cluster.ask_http("/api/tree")) == restarted(pids)
 

@@ -168,8 +168,11 @@ def test_a_start_that_could_not_be_written_down_is_tried_again_when_there_is_roo
             while True:
                 cluster.client.submit("true", priority=0)
         assert time.time() < due_s, "this machine is too slow for this test"
-        refused = cluster.log.read_text().count("command refused")
-        cluster.await_that("the start is refused", lambda: cluster.log.read_text().count("command refused") > refused)
+        refused = cluster.log.read_text().count("cannot commit a change to the Raft log")
+        cluster.await_that(
+            "the start is refused",
+            lambda: cluster.log.read_text().count("cannot commit a change to the Raft log") > refused,
+        )
         room.free()
         assert cluster.await_end({delayed}, patience_s=10)[delayed].exit_code == 6 << 8
 
@@ -231,7 +234,7 @@ def test_a_torn_log_loses_nothing_that_was_acknowledged_before_the_tear(cut):
         before_the_tear = {job_id for job_id, size in acknowledged if size <= left}
         assert len(before_the_tear) > 50
         assert before_the_tear <= cluster.client.jobs().keys()
-        assert "torn tail cut off" in cluster.log.read_text()
+        assert "discarded an incomplete write at the end of the Raft log" in cluster.log.read_text()
         assert cluster.client.submit("true", priority=0) in cluster.client.jobs()
 
 
@@ -273,6 +276,9 @@ def test_a_directory_that_cannot_be_made_is_named():
     try:
         refused = cluster.run("foreground")
         assert refused.returncode == 1
-        assert refused.stderr == "Error: cannot create /dev/null/log: Not a directory; make it, or name another\n"
+        assert (
+            refused.stderr == "Error: cannot create /dev/null/log: Not a directory; "
+            "create the directory or configure a different path\n"
+        )
     finally:
         cluster.close()

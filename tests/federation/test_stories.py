@@ -28,7 +28,7 @@ def test_a_federation_does_what_two_real_clusters_do(alpha, controllers, beta, k
     with Campus(members(alpha, beta, controllers), keeper, clients) as campus:
         assert play("shared", campus) == golden("shared", clients).read_text()
         if alpha == FLURM:
-            campus.does("grep -q 'letters wait for a sibling' /mnt/cluster/alpha*.out.log")
+            campus.does("grep -q 'cannot deliver messages to a federation sibling' /mnt/cluster/alpha*.out.log")
 
 
 def test_a_slurmctld_that_has_the_address_of_an_earlier_leader_finds_the_one_in_charge():

@@ -196,7 +196,7 @@ def test_certificates_that_a_start_would_refuse(doctor, flurm, count):
     shutil.copytree("made/b", "state/tls")
     assert "is the certificate of controller b of cluster test, expected controller a" in doctor("keys", "failure")
     shutil.copy("made/a/cert.pem", "state/tls")
-    assert "do not go together" in doctor("keys", "failure")
+    assert "do not match" in doctor("keys", "failure")
     shutil.copy("made/a/key.pem", "state/tls")
     assert doctor("keys", "failure") == doctor("keys", "warning") == ""
     Path("state/tls/key.pem").chmod(0o644)

@@ -104,7 +104,7 @@ def test_several_controllers_are_refused(mac, tmp_path):
     other = write_config(tmp_path)
     other.write_text(other.read_text() + f"controllers = {[f'127.0.0.1:{port}' for port in free_ports(3)]}\n")
     mac.flurm("start", "--config", str(other), status=1)
-    assert "several controllers need Linux" in (tmp_path / "log/flurm.log").read_text()
+    assert "several controllers requires Linux" in (tmp_path / "log/flurm.log").read_text()
 
 
 @thorough_only

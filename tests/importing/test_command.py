@@ -65,7 +65,7 @@ def test_who_answers_nothing_is_named_and_no_state_is_made(conf, nobody_there, c
 def test_a_state_that_is_there_is_told_before_anybody_is_asked(conf, nobody_there, capsys, tmp_path):
     founding.found(tmp_path / "state" / "flurm", Cluster(), {})
     assert flurm(["import", "--from", f"127.0.0.1:{nobody_there}", "-f", conf()]) == 1
-    assert "already holds the state of a cluster" in capsys.readouterr().err
+    assert "already contains a cluster state" in capsys.readouterr().err
 
 
 def test_slurmctld_is_not_ended_for_a_controller_that_would_miss_its_script(conf, nobody_there, capsys):

@@ -228,12 +228,12 @@ def test_a_script_that_everybody_may_write_is_not_run(tmp_path):
     site.write("job_submit.py", "def job_submit(job, partitions, uid): raise Refused(8)")
     (tmp_path / "job_submit.py").chmod(0o666)
     assert site.look().code == 7
-    with pytest.raises(ConfigError, match="may be written by everybody"):
+    with pytest.raises(ConfigError, match="is world-writable"):
         check(site.config)
     (tmp_path / "job_submit.py").chmod(0o644)
     assert site.look().code == 8
     tmp_path.chmod(0o777)
-    with pytest.raises(ConfigError, match="may be replaced by everybody"):
+    with pytest.raises(ConfigError, match="is in a world-writable directory"):
         check(site.config)
 
 

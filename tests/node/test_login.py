@@ -82,4 +82,6 @@ def test_a_site_may_have_jobs_without_their_login_environment_put_back(node, wor
     assert programs_of(Config(scheduler_parameters=f"bf_continue,{word}")).login_required
     failed = run(node, "exit", StepFailedToStart, login_required=True)
     assert (failed.stage, failed.slurm_rc) == ("login", 4014)
-    assert failed.error == f"no login environment of {USER.pw_name}: the login shell ended before it could tell"
+    assert failed.error == (
+        f"cannot load the login environment of {USER.pw_name}: the login shell exited before printing its environment"
+    )

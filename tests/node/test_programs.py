@@ -70,7 +70,7 @@ def test_the_first_program_that_fails_ends_the_row(tmp_path):
     program(tmp_path, "a", f"touch {tmp_path}/ran")
     program(tmp_path, "b", "echo no scratch; exit 3")
     failure = run_all((f"{tmp_path}/?",), {"PATH": "/usr/bin:/bin"})
-    assert failure == f"{tmp_path}/b ended with 3: no scratch"
+    assert failure == f"{tmp_path}/b exited with status 3: no scratch"
     assert not (tmp_path / "ran").exists()
 
 
@@ -89,7 +89,7 @@ def test_a_prolog_that_a_controller_sent_lies_beside_the_file():
 def test_a_program_that_is_not_there_is_a_failure(tmp_path, pattern):
     with pytest.raises(NoSuchProgram):
         matching((f"{tmp_path}/{pattern}",))
-    assert run_all((f"{tmp_path}/{pattern}",), {}) == f"there is no {tmp_path}/{pattern}"
+    assert run_all((f"{tmp_path}/{pattern}",), {}) == f"no program matches {tmp_path}/{pattern}"
 
 
 def test_a_program_that_may_not_be_executed_is_a_failure(tmp_path):
@@ -99,18 +99,21 @@ def test_a_program_that_may_not_be_executed_is_a_failure(tmp_path):
 
 def test_a_program_that_takes_too_long_is_killed_with_all_that_it_started(tmp_path):
     path = program(tmp_path, "prolog", "trap '' TERM; sleep 600 & wait; sleep 600")
-    assert run_one([str(path)], {"PATH": "/usr/bin:/bin"}, 0.2) == f"{path} was ended after 0.2 s"
+    assert run_one([str(path)], {"PATH": "/usr/bin:/bin"}, 0.2) == f"{path} timed out and was killed after 0.2 s"
 
 
 def test_a_program_that_hangs_as_it_is_loaded_has_its_time_too(tmp_path):
     with hanging_program(tmp_path / "check") as check:
-        assert run_one([check], {}, 0.1) == f"{check} was not loaded within 0.1 s: its file system hangs"
+        assert run_one([check], {}, 0.1) == f"{check} did not start within 0.1 s: its file system is not responding"
 
 
 def test_a_folder_of_programs_that_hangs_has_their_time(monkeypatch):
     back = threading.Event()
     monkeypatch.setattr("flurm.node.run_program.matching", lambda patterns: back.wait(5) and [])
-    assert run_all(("/site/*",), {}, 0.05) == "/site/* was not found within 0.05 s: its file system hangs"
+    assert (
+        run_all(("/site/*",), {}, 0.05)
+        == "looking up /site/* timed out after 0.05 s: its file system is not responding"
+    )
     back.set()
 
 

@@ -66,7 +66,7 @@ def test_no_slurmd_waits_for_the_end_of_a_flurmd_below_it(slurm):
 
 def test_steps_that_a_slurmd_manages_end_and_srun_is_told_that_flurmd_manages_none():
     with mixed("24.11", "PrologFlags=Contain", "SlurmctldParameters=enable_stepmgr") as slurm:
-        assert "do without enable_stepmgr" in slurm.sandbox.read(f"{CLUSTER_DIR}/n2.out.log")
-        assert "do without enable_stepmgr" in slurm.client("srun -w n2 true", user="alice").stderr
+        assert "do not use enable_stepmgr" in slurm.sandbox.read(f"{CLUSTER_DIR}/n2.out.log")
+        assert "do not use enable_stepmgr" in slurm.client("srun -w n2 true", user="alice").stderr
         done = slurm.client("salloc -Q -w n1,n2 sh -c 'srun true && srun echo again'", user="alice")
         assert (done.exit, done.stdout) == (0, "again\nagain\n"), done.stderr

@@ -100,7 +100,7 @@ def test_a_daemon_that_cannot_start_in_the_background_tells_its_caller_why(stopp
     assert (done.returncode, port in done.stderr) == (flurmd.FAILED, True), done.stderr
     stopped_cluster.start()
     done = started()
-    assert (done.returncode, "is served by another flurmd" in done.stderr) == (flurmd.HELD, True), done.stderr
+    assert (done.returncode, "is in use by another flurmd" in done.stderr) == (flurmd.HELD, True), done.stderr
 
 
 def test_an_embedded_node_takes_no_module_from_the_current_directory(tmp_path):

@@ -94,6 +94,9 @@ def test_a_backup_that_has_had_no_registration_is_taken_for_what_its_primary_was
 
 
 def test_a_refusal_is_logged_in_words():
-    assert refusal(1007).endswith("1007: Protocol authentication error; compare the clocks and the keys")
-    assert refusal(2).endswith("2: no such node; it was deleted, is not configured, or MaxNodeCount leaves no room")
+    assert refusal(1007).endswith(
+        "1007: Protocol authentication error; "
+        "check that the node and the controller have synchronized clocks and the same authentication key"
+    )
+    assert refusal(2).endswith("2: no such node; the node was deleted, is not configured, or would exceed MaxNodeCount")
     assert refusal(2018).endswith("2018: Invalid node name specified")

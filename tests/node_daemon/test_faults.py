@@ -82,7 +82,7 @@ def test_a_reconfiguration_says_that_another_key_takes_a_restart(cluster):
     while "reconfigured" not in (said := cluster.log.read_text()):
         assert time.monotonic() < deadline_s, said
         time.sleep(0.02)
-    assert any("takes a restart" in line and "munge_key" in line for line in said.splitlines())
+    assert any("restart the node daemon" in line and "munge_key" in line for line in said.splitlines())
 
 
 @thorough_only
@@ -210,7 +210,7 @@ def test_the_daemon_shows_its_status(cluster):
 def test_a_second_daemon_on_the_same_spool_says_who_has_it(cluster):
     done = subprocess.run(cluster.command(), capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert done.returncode == 2
-    assert f"served by another flurmd (process {cluster.process.pid})" in done.stderr
+    assert f"in use by another flurmd (process {cluster.process.pid})" in done.stderr
 
 
 @thorough_only

@@ -24,7 +24,7 @@ from tests.thorough import thorough_only
 pytestmark = thorough_only
 
 ASKED, BATCH = MessageType.REQUEST_JOB_ALLOCATION_INFO, MessageType.REQUEST_BATCH_JOB_LAUNCH
-REFUSED = "late launch not begun"
+REFUSED = "discarding a delayed job launch request"
 
 
 def says(cluster, word):
@@ -78,7 +78,7 @@ def test_a_launch_of_a_controller_that_restarts_waits_for_its_word(cluster, node
     says(cluster, Errno.ESLURM_IN_STANDBY_MODE)
     with hanging(cluster):
         sent(cluster, BATCH, script(cluster)).close()
-    until(lambda: "no word on a late launch" in cluster.log.read_text())
+    until(lambda: "cannot ask the controller whether a delayed job launch is still valid" in cluster.log.read_text())
     assert not list(cluster.place.glob("spool/job*"))
     says(cluster, nodes)
     assert is_refused(cluster) if nodes == "n2" else cluster.ended(7).job_rc == 3 << 8

@@ -10,5 +10,5 @@ def test_each_partition_without_the_node_is_told_with_the_reason():
     partitions = [PartitionInfo(name="here", nodes="n[1-9]"), PartitionInfo(name="not", nodes="n70")]
     why = left_out(settings, [*partitions, PartitionInfo(name="empty", nodes=None)])
     assert list(why) == ["not", "none"]
-    assert "its own configuration" in why["not"]
-    assert "no such partition" in why["none"]
+    assert "does not list this node" in why["not"]
+    assert "partition does not exist" in why["none"]

@@ -53,7 +53,7 @@ def test_a_job_whose_prolog_fails_is_put_back_in_the_queue_and_the_node_says_tha
     assert told == [0, Errno.ESLURMD_PROLOG_FAILED]
     output = site.work / "slurm-7.out"
     until(lambda: output.exists() and output.read_text())
-    assert output.read_text() == "slurmstepd: error: the job did not begin: its prolog failed on n1\n"
+    assert output.read_text() == "slurmstepd: error: the job did not start: its prolog failed on n1\n"
     assert output.stat().st_uid == USER.pw_uid
 
 
@@ -96,7 +96,7 @@ def stopped_within(site, program):
     """SIGTERM comes while that program runs, which then ends."""
     assert site.said(program) == "begun"
     site.process.terminate()
-    until(lambda: "waits for prologs" in site.log.read_text() or site.process.poll() is not None)
+    until(lambda: "waiting for running prologs" in site.log.read_text() or site.process.poll() is not None)
     assert site.process.poll() is None
     (site.place / f"{program}.said").write_text("go\n")
     assert site.process.wait(10) == 0
@@ -133,7 +133,7 @@ def test_and_reports_it_and_leaves_further_epilogs_to_the_next_daemon(site):
     site.terminate(7)
     assert site.said("epilog") == "begun"
     site.process.terminate()
-    until(lambda: "waits for prologs" in site.log.read_text())
+    until(lambda: "waiting for running prologs" in site.log.read_text())
     assert site.terminate(8) == 0
     (site.place / "epilog.said").write_text("go\n")
     assert (site.epilog(7), site.process.wait(30)) == (0, 0)

@@ -132,7 +132,7 @@ def test_dynamic_nodes_are_reached_through_others(slurm):
 
 
 def unreached(slurm) -> str:
-    return slurm.client(f"grep 'node not reached' {CLUSTER_DIR}/[dn][0-9].out.log").stdout
+    return slurm.client(f"grep 'cannot forward the request to a node' {CLUSTER_DIR}/[dn][0-9].out.log").stdout
 
 
 def await_all_idle(slurm) -> None:

@@ -131,7 +131,7 @@ def test_tasks_of_a_heterogeneous_step_are_counted_through(slurm):
 
 
 def test_what_a_node_does_not_have_is_refused(slurm):
-    assert "flurmd has no mpi/cray_shasta" in srun(slurm, "srun --mpi=cray_shasta true")[1]
+    assert "flurmd does not support mpi/cray_shasta" in srun(slurm, "srun --mpi=cray_shasta true")[1]
 
 
 @pytest.fixture(scope="module")

@@ -142,7 +142,7 @@ def test_a_daemon_that_runs_keeps_its_name_port_and_spool_and_takes_the_rest():
         cluster.close()
     assert (now.node_name, now.port, now.spool_dir) == ("n1", cluster.port, str(cluster.place / "spool"))
     assert now.kill_wait_s == 7
-    told = [each["key"] for each in logged if each["event"] == "takes a restart of this node daemon"]
+    told = [each["key"] for each in logged if each["event"] == "restart the node daemon to apply the changed setting"]
     assert told == ["node_name", "port", "spool_dir"]
 
 

@@ -15,5 +15,5 @@ def test_a_node_without_a_slurm_conf_names_the_programs_of_the_cluster_that_it_d
         else (MessageType.RESPONSE_NODE_REGISTRATION, NodeRegistrationResponse(tres_list=[]))
     )
     cluster.start()
-    wait_until(lambda: "do not run on this node" in cluster.log.read_text())
+    wait_until(lambda: "site programs will not run" in cluster.log.read_text())
     assert '"Prolog,TaskEpilog"' in cluster.log.read_text()

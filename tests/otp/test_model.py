@@ -280,7 +280,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         is_supervisor = victim in self.model.shape()
 
         def interlude() -> None:
-            with pytest.raises(UpgradeFailed, match="another upgrade is under way"):
+            with pytest.raises(UpgradeFailed, match="another upgrade is in progress"):
                 self.upgrader.rollback()
             self.system.kill(victim) if kills else self.system.crash(victim)
             for _ in range(10):
@@ -330,11 +330,11 @@ class TreeAgainstModel(RuleBasedStateMachine):
         late = data.draw(st.sampled_from(workers))
         if blocked:
             self.system.env["interludes"][late] = lambda: self.system.sleep(2 * DEADLINE_S)
-            told = f"code_change of {late} did not end"
+            told = f"code_change of {late} timed out"
         else:
             self.system.cast(late, 2 * DEADLINE_S)
             self.system.settle()
-            told = f"{late} did not stand still"
+            told = f"{late} could not be suspended for the upgrade"
         with pytest.raises(UpgradeFailed, match=told):
             go()
         if blocked:

@@ -37,7 +37,7 @@ def test_bytes_that_are_no_frames_are_refused_as_such(data):
 
 def test_a_length_beyond_the_bound_is_refused_before_anything_is_kept():
     reader = Reader(frames.HELLO_BYTES)
-    with pytest.raises(FrameError, match="a frame of 4097 bytes, no more than 4096 may come"):
+    with pytest.raises(FrameError, match="a frame of 4097 bytes; the limit is 4096"):
         reader.feed((4097).to_bytes(4, "big"))
     with pytest.raises(FrameError):
         encode(Call(1, "x", bytes(frames.MOST_BYTES)))

@@ -64,7 +64,7 @@ def test_a_certificate_of_another_authority_is_refused_on_both_sides(world, told
     [
         ("its authority", "CERTIFICATE_VERIFY_FAILED"),
         ("our authority", "ALERT_UNKNOWN_CA"),
-        ("its name", "its certificate is of 'c'"),
+        ("its name", "certificate is for controller 'c'"),
     ],
 )
 def test_a_certificate_that_is_not_taken_is_told_from_a_controller_that_is_away(world, tmp_path, fault, said):
@@ -99,7 +99,7 @@ def test_another_clusters_certificate_is_refused_even_of_the_same_authority(worl
     monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://other/controller/{name}")
     connection = world.call_in(b.address, world.files("a"))
     assert says_nothing(connection)
-    until(lambda: told("of cluster 'other', expected 'test'"), "it was told")
+    until(lambda: told("for cluster 'other', expected 'test'"), "it was told")
 
 
 def test_the_clusters_name_may_have_the_capitals_that_slurm_conf_gives_it(world, monkeypatch):
@@ -114,19 +114,22 @@ def test_a_certificate_that_is_not_a_controllers_is_refused(world, told, monkeyp
     b = lonely(world)
     monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://test/node/{name}")
     assert says_nothing(world.call_in(b.address, world.files("a")))
-    until(lambda: told("not a controller's"), "it was told")
+    until(lambda: told("not a controller certificate"), "it was told")
 
 
 @pytest.mark.parametrize(
     ("said", "reason"),
     [
-        (hello(cluster="other"), "it is of cluster 'other'"),
-        (hello(sender="c"), "calls itself 'c', its certificate is of 'a'"),
-        (hello(receiver="c"), "it wants 'c', this is 'b'"),
-        (hello(oldest=7, newest=9), "it speaks 7 to 9, this 2 to 2"),
-        (hello(oldest=1, newest=1), "it speaks 1 to 1, this 2 to 2: the two releases cannot be one cluster"),
+        (hello(cluster="other"), "belongs to cluster 'other'"),
+        (hello(sender="c"), "identifies itself as 'c', but its certificate is for 'a'"),
+        (hello(receiver="c"), "tried to reach controller 'c', but this is 'b'"),
+        (hello(oldest=7, newest=9), "versions 7 to 9 and this controller supports 2 to 2"),
+        (
+            hello(oldest=1, newest=1),
+            "versions 1 to 1 and this controller supports 2 to 2: the two releases cannot run in one cluster",
+        ),
         (frames.Alive(), "expected Hello"),
-        (frames.Call(1, "x", b"x" * 5000), "no more than 4096"),
+        (frames.Call(1, "x", b"x" * 5000), "the limit is 4096"),
     ],
 )
 def test_a_member_that_says_something_wrong_gets_no_answer(world, told, said, reason):
@@ -160,14 +163,14 @@ def test_a_controller_that_still_reads_its_log_calls_nobody_a_stranger(world, to
 def test_a_member_is_not_called_by_another_name(world, told):
     a, c = world.member("a"), world.member("c")
     world.acquaint(a, c, also={"b": "{}:{}".format(*c.address)})
-    until(lambda: told("its certificate is of 'c', expected 'b'"), "it was told")
+    until(lambda: told("certificate is for controller 'c', expected 'b'"), "it was told")
     assert not a.is_connected_to("b")
 
 
 def test_a_message_in_anothers_name_ends_the_connection(world, told):
     a, b = world.pair()
     a.peers.send("b", heartbeat("c", 1))
-    until(lambda: told("a message of 'c' came from 'a'"), "it was told")
+    until(lambda: told("'a' sent a message that claims to be from 'c'"), "it was told")
 
     def arrives():
         a.peers.send("b", heartbeat("a", 2))

@@ -96,7 +96,7 @@ def test_without_the_interface_it_is_said_what_is_missing(stack_of, monkeypatch)
     monkeypatch.setattr(library, "PATH", "/nowhere/libspank.so")
     stack = Stack(library.Context.LOCAL, Voice(), Voice())
     assert not stack.load(stack_of()["plugins"])
-    assert "has no interface for SPANK plugins" in stack.complaints[0] and "C compiler" in stack.complaints[0]
+    assert "without SPANK support" in stack.complaints[0] and "C compiler" in stack.complaints[0]
     assert stack.load(stack_of(required=False)["plugins"])
 
 

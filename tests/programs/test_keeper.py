@@ -110,7 +110,7 @@ def test_a_program_has_nothing_open_of_the_controllers(keeper, told):
 def test_a_program_whose_time_is_up_is_killed_with_what_it_began(keeper, told, tmp_path):
     child = tmp_path / "child"
     keeper.begin(shell(1, f"sleep 1000 & echo $! > {child}; wait", limit_s=1))
-    assert told.get(timeout=PATIENCE_S) == Ended(1, int(signal.SIGKILL), "its time was up, it was killed")
+    assert told.get(timeout=PATIENCE_S) == Ended(1, int(signal.SIGKILL), "the program timed out and was killed")
     await_that(lambda: is_gone(pid_in(child)))
 
 
@@ -129,7 +129,7 @@ def test_a_program_that_hangs_as_it_is_loaded_holds_up_no_other_and_has_its_time
         keeper.begin(shell(2, "exit 0"))
         assert told.get(timeout=PATIENCE_S) == Ended(2)
         keeper.begin(order(3, mail, limit_s=0.1))
-        assert told.get(timeout=PATIENCE_S) == Ended(3, int(signal.SIGKILL), "its time was up, it was killed")
+        assert told.get(timeout=PATIENCE_S) == Ended(3, int(signal.SIGKILL), "the program timed out and was killed")
         keeper.end(1)
 
 

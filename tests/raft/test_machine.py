@@ -163,7 +163,8 @@ def test_a_newcomer_that_cannot_do_the_version_in_force_is_refused_and_told_why(
         can_do(cluster, name, newest=2, in_force=2)
     add(cluster, *"abcd")
     assert refusals(cluster) == [
-        "given up: the cluster's state machine is at version 2, d knows 1 to 1: upgrade it first"
+        "membership change aborted: the cluster's state machine is at version 2, "
+        "but d supports versions 1 to 1: upgrade that controller first"
     ]
     assert cluster["a"].configuration.members == set("abc")
     can_do(cluster, "d", newest=2)

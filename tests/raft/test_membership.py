@@ -156,7 +156,7 @@ def test_a_new_voter_that_does_not_get_the_log_in_time_is_given_up():
     assert answers(cluster) == []
     cluster.run(31_000)
     (refused,) = [reject for reject in cluster.did("a", Reject) if reject.token == "change"]
-    assert refused.detail == "given up: d did not get the log within 60000 ms"
+    assert refused.detail == "membership change aborted: d did not catch up with the Raft log within 60000 ms"
     assert cluster["a"].configuration == Configuration(tuple("abc"))
     ask(cluster, "ab")
     cluster.run(300)
@@ -193,18 +193,18 @@ def test_only_one_change_at_a_time():
     cluster = leader("abc", others="d")
     ask(cluster, "abcd")
     (refused,) = ask(cluster, "ab")
-    assert refused.reason is RejectReason.BUSY and refused.detail == "another change of membership is under way"
+    assert refused.reason is RejectReason.BUSY and refused.detail == "another membership change is in progress"
 
 
 @pytest.mark.parametrize(
     ("voters", "learners", "addresses", "detail"),
     [
         ("", "a", {}, "a cluster needs at least one voter"),
-        ("aab", "", {}, "a member is named twice"),
+        ("aab", "", {}, "a cluster member is listed twice"),
         ("ab", "b", {}, "b cannot be voter and learner at once"),
         ("ab", "", {"z": "z:1"}, "z has an address and is neither voter nor learner"),
-        ("abd", "", {"a": "a:1", "b": "b:1"}, "nobody knows where d listens: give its address"),
-        ("cab", "", {}, "the cluster has these members already"),
+        ("abd", "", {"a": "a:1", "b": "b:1"}, "the address of controller d is unknown: specify it"),
+        ("cab", "", {}, "the cluster already has these members"),
         (["a", ""], "", {}, "a member needs a name"),
     ],
 )

@@ -179,10 +179,10 @@ def test_a_lost_word_is_said_again():
 @pytest.mark.parametrize(
     ("voters", "learners", "to", "detail"),
     [
-        ("abc", "", "a", "a leads already"),
+        ("abc", "", "a", "a is already the leader"),
         ("abc", "", "z", "z does not belong to the cluster"),
         ("abc", "d", "d", "d is not a voter and cannot lead"),
-        ("a", "", None, "no other voter could lead"),
+        ("a", "", None, "there is no other voting controller to transfer leadership to"),
     ],
 )
 def test_who_cannot_lead_is_not_handed_leadership(voters, learners, to, detail):
@@ -208,7 +208,7 @@ def test_one_transfer_at_a_time():
     cluster = leader()
     transfer(cluster, "b")
     (refused,) = transfer(cluster, "c")
-    assert refused.detail == "leadership is already being handed to b"
+    assert refused.detail == "a leadership transfer to b is already in progress"
 
 
 def test_no_acknowledged_proposal_is_lost_in_a_transfer_under_load():

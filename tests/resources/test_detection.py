@@ -199,7 +199,10 @@ def test_a_task_that_is_bound_to_a_card_of_others_has_the_first_of_its_own_and_i
     state = GresJobState(plugin_id=plugin_id("gpu"), gres_bit_alloc=[Bits(4, 0b1100)], gres_cnt_node_alloc=[2])
     seen = sight_of(Equipment(cards), [state], 0, [0, 0], "gres/gpu:map_gpu:0,3")
     assert [each["SLURM_STEP_GPUS"] for each in seen.variables] == ["2", "3"]
-    assert seen.notices == ("gpu-bind: task 0 has 2, as the binding names none of the step's", "")
+    assert seen.notices == (
+        "gpu-bind: task 0 is bound to devices 2, because the binding matches none of the step's devices",
+        "",
+    )
 
 
 def test_a_job_on_a_node_without_cards_is_not_told_of_those_of_the_job_that_submitted_it():

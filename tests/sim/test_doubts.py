@@ -96,7 +96,10 @@ def test_a_node_that_cannot_be_reached_is_set_down_though_it_registers():
     site = Site()
     site.answers = False
     assert site.beats(8, unheard=True) == [False] * 8
-    assert (site.node.state, site.failing) == (NodeState.DOWN, "n1: its daemon runs, but cannot be asked (timed out)")
+    assert (site.node.state, site.failing) == (
+        NodeState.DOWN,
+        "n1: the node daemon is running, but the controller cannot reach it (timed out)",
+    )
     site.answers = True
     site.beats(3, unheard=True)
     assert not site.node.flags & NodeFlag.NO_RESPOND
@@ -135,7 +138,7 @@ def test_and_of_the_jobs_that_flurmd_has_left_to_a_slurmd_unless_the_machine_has
     site.is_flurm = False
     site.says(startup=True, start_s=600, boot_s=boot_s, jobs=())
     site.beats(1)
-    assert (f"cannot take up what flurmd has started (job {site.job_id})" in site.failing) is not bool(boot_s)
+    assert (f"cannot take over jobs started by flurmd (job {site.job_id})" in site.failing) is not bool(boot_s)
 
 
 def test_a_daemon_that_has_begun_anew_without_its_jobs_loses_them_when_it_has_been_asked():
@@ -155,7 +158,7 @@ def test_a_node_for_which_another_daemon_answers_gets_no_jobs_until_it_registers
     site = Site()
     site.registers = False
     assert site.beats(within + 30, **said) == [True] * within + [False] * 30
-    assert "it does not register" in site.failing
+    assert "the node does not register" in site.failing
     assert site.core.cluster.jobs[site.job_id].state is JobState.RUNNING
     site.registers = True
     assert all(site.beats(3))
@@ -193,7 +196,7 @@ def test_a_script_that_is_too_large_for_the_line_costs_other_jobs_no_node(is_flu
     job_id = site.launch()
     assert all(site.beats(6))
     assert site.core.cluster.jobs[job_id].state is JobState.PENDING
-    assert f"too slow for the script and environment of job {job_id}" in site.failing
+    assert f"too slow to send the node the script and environment of job {job_id}" in site.failing
 
 
 def shunned():

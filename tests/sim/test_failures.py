@@ -50,7 +50,7 @@ def test_work_that_hangs_is_told_for_as_long_as_it_does():
     with failures.watching("checkpoints", "/nfs"):
         assert failures.lasting() == {}
         now_s[0] = 75.0
-        assert failures.lasting() == {"checkpoints": "has waited for /nfs for 75 s"}
+        assert failures.lasting() == {"checkpoints": "no response from /nfs for 75 s"}
     assert failures.lasting() == {}
 
 

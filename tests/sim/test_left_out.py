@@ -20,19 +20,19 @@ from tests.thorough import THOROUGH
 ENDS_S = 65.0 if THOROUGH else 20.0
 """What is done every 30 seconds has to fail twice."""
 CAUSES = {
-    "times of jobs": (job_manager, "due"),
-    "the cluster's configuration": (job_manager.JobManager, "_configure"),
-    "programs around jobs": (Programs, "follow"),
-    "what is still to be done": (node_manager, "outstanding"),
-    "what nodes are told": (agent, "tasks_of"),
-    "heartbeats of nodes": (node_manager, "_is_watched"),
-    "answers of nodes": (node_manager.NodeManager, "_heard"),
-    "registrations of nodes": (node_manager.NodeManager, "_registered"),
-    "health checks of nodes": (node_manager, "health_checks"),
-    "the order of the queue": (queue_manager.Queue, "_places_of"),
+    "checking job time limits and deadlines": (job_manager, "due"),
+    "applying the cluster configuration": (job_manager.JobManager, "_configure"),
+    "running controller hook programs": (Programs, "follow"),
+    "resuming node requests after a leader change": (node_manager, "outstanding"),
+    "sending requests to nodes": (agent, "tasks_of"),
+    "checking node heartbeats": (node_manager, "_is_watched"),
+    "processing node replies": (node_manager.NodeManager, "_heard"),
+    "processing node registrations": (node_manager.NodeManager, "_registered"),
+    "scheduling node health checks": (node_manager, "health_checks"),
+    "sorting the pending job queue": (queue_manager.Queue, "_places_of"),
     "scheduling cycles": (scheduler_engine, "admitted"),
-    "figures of nodes and jobs": (health_checker, "census"),
-    "kept forms of jobs": (KeptForms, "sweep"),
+    "counting nodes and jobs": (health_checker, "census"),
+    "pruning the cache of encoded job records": (KeptForms, "sweep"),
     "requests": (serving.Service, "open"),
     "the policy": (Fifo, "plan"),
 }
@@ -65,7 +65,7 @@ class Failing(World):
             self.told |= {"the policy"} if each.published.cycles and each.published.cycles.trouble else set()
 
 
-@pytest.mark.parametrize("work", CAUSES if THOROUGH else ["times of jobs"])
+@pytest.mark.parametrize("work", CAUSES if THOROUGH else ["checking job time limits and deadlines"])
 def test_what_fails_everywhere_costs_itself_and_neither_a_leader_nor_the_next(work, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
         world = Failing(tmp_path, patch, CAUSES[work])

@@ -65,7 +65,7 @@ def test_the_kernel_says_who_asks_also_where_everybody_can_open_the_socket(machi
     for command, argument in COMMANDS.items():
         refused = run(machine, "bob", command, argument)
         assert (refused.exit, refused.stdout) == (1, ""), command
-        assert refused.stderr == "Error: the control socket is for root and alice alone\n", command
+        assert refused.stderr == "Error: only root and alice may use the control socket\n", command
     assert machine.run(["test", "-e", EVALUATED]).exit == 1
     for user in ("alice", "root"):
         assert run(machine, user, "eval", "6 * 7").stdout == "42\n"

@@ -165,7 +165,7 @@ def test_signals_do_what_they_do_to_slurmctld(site):
     succeeded(sh(site, f"kill -HUP $(pidof slurmctld); {n2}"))
     site.write("/etc/slurm/slurm.conf", more.replace("NodeName=n2", "Typo=1\nNodeName=n3"))
     refused = (
-        "for i in $(seq 100); do grep -q 'reconfigure refused' /mnt/cluster/slurmctld.log && exit 0; sleep 0.1; done"
+        "for i in $(seq 100); do grep -q 'reconfigure failed' /mnt/cluster/slurmctld.log && exit 0; sleep 0.1; done"
     )
     succeeded(sh(site, f"kill -HUP $(pidof slurmctld); ({refused}; exit 1)"))
     site.write("/etc/slurm/slurm.conf", more)
@@ -245,7 +245,7 @@ def test_a_link_that_slurm_user_puts_in_place_of_the_state_gives_him_nothing_of_
     site.write("/etc/slurm/slurm.conf", conf)
     refused = sh(site, "timeout 10 slurmctld")
     assert succeeded(site.run("stat -c %U /mnt/root/kept/flurm /mnt/root/kept/flurm/file")) == "root\nroot\n"
-    assert refused.exit == 1 and "has put the link state there" in refused.stderr
+    assert refused.exit == 1 and "refusing to follow the symbolic link state" in refused.stderr
 
 
 @thorough_only

@@ -228,7 +228,7 @@ def test_the_doctor_looks_at_a_slurmdbd_that_runs_and_at_its_database(box: Sandb
     assert [each for each in said if not each.startswith("ok ")] == []
     assert any(each.startswith("ok ports DbdPort 7002 is held by slurmdbd") for each in said)
     said = doctor_on(box, "db", f"cd /etc/slurm; {NOT_IMPORTED}")
-    assert "failure database this database holds slurmdbd's accounts" in said
+    assert "failure database this database contains slurmdbd's data" in said
     said = doctor_on(box, "db", "chmod 0 /mnt/bob/other")
     assert any(each.startswith("warning database") and "unable to open" in each for each in said)
 
@@ -239,7 +239,7 @@ def test_the_doctor_finds_no_failure_in_a_site_that_keeps_slurms_slurmdbd() -> N
         pytest.skip(reason)
     with Office(Cast("slurmdbd", "mariadb")) as office:
         said = doctor_on(office, "ctl", f"cp {MUNGE_KEY} /etc/munge")
-        assert "note database this database holds slurmdbd's accounts" in said
+        assert "note database this database contains slurmdbd's data" in said
         said += doctor_on(office, "ctl", "echo ArchiveScript=/bin/true >> /etc/slurm/slurmdbd.conf")
         assert any(each.startswith("note config") and "ArchiveScript" in each for each in said)
         assert [each for each in said if each.startswith("failure") and "no controller" not in each] == []

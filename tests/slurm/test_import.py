@@ -129,7 +129,7 @@ def test_the_import_tells_what_it_took_and_nothing_that_it_did_not(switch):
 def test_a_state_that_is_there_is_not_overwritten(switch):
     outcome = switch.site.flurm("import --from 127.0.0.1:6817")
     assert outcome.exit == 1
-    assert "/mnt/cluster/state/flurm is in use" in outcome.stderr or "already holds" in outcome.stderr
+    assert "/mnt/cluster/state/flurm is in use" in outcome.stderr or "already contains" in outcome.stderr
 
 
 def test_a_job_that_ended_while_there_was_no_controller_has_its_exit_code(switch):

@@ -163,7 +163,7 @@ def test_a_recipient_that_is_a_command_or_a_file_gets_no_mail_and_the_log_says_s
     job = submit(sandbox, "-J $'a\\nBcc: alice' --mail-type=END --mail-user=bob", "true")
     ((words, _),) = calls(sandbox, "mail")
     assert words[1].startswith(f"Slurm Job_id={job} Name=a Bcc: alice Ended") and words[2] == "bob"
-    assert "'|touch /tmp/x' is neither a user nor an address" in sandbox.read("/mnt/cluster/flurm.out.log")
+    assert "'|touch /tmp/x' is neither a user name nor an email address" in sandbox.read("/mnt/cluster/flurm.out.log")
 
 
 def test_an_array_is_mailed_about_once_and_its_tasks_know_who_they_are(sandbox: Sandbox) -> None:

@@ -86,7 +86,7 @@ IgnoreFileConfigJson=true
     [
         ("rm box/config.json", "No such file or directory"),
         ("chown root box/config.json; chmod 600 box/config.json", "Permission denied"),
-        ("echo [] > box/config.json", "needs root.path and process"),
+        ("echo [] > box/config.json", "must define root.path and process"),
         ("echo RunTimeStart=x > /etc/slurm/oci.conf", "flurmd needs RunTimeRun in /etc/slurm/oci.conf"),
     ],
 )

@@ -88,7 +88,7 @@ def test_mpich_is_understood_and_understands_a_refusal(site, wish, said):
 def test_nobody_waits_for_a_task_that_has_ended_without_finalizing(site, srun, nodes, status):
     build(site, "openmpi")
     done = site.tries(f"{srun} --mpi=pmix -N{nodes} -n2 ./sum exit {status}", timeout_s=20)
-    assert done.exit == 137 and "task 1 has ended without MPI_Finalize" in done.stderr, done
+    assert done.exit == 137 and "task 1 exited without MPI_Finalize" in done.stderr, done
 
 
 @thorough_only

@@ -233,13 +233,13 @@ def change_manifest(members, change):
 @pytest.mark.parametrize(
     ("change", "problem"),
     [
-        (lambda members: members.update(snapshot=b"x"), "snapshot is not what the manifest says"),
-        (lambda members: members.update({"../outside": b"x"}), "outside is not what the manifest says"),
+        (lambda members: members.update(snapshot=b"x"), "snapshot does not match the checksum"),
+        (lambda members: members.update({"../outside": b"x"}), "outside does not match the checksum"),
         (lambda members: members.pop(a_blob(members)), "is missing"),
-        (drop_a_blob_and_its_line, "needs 1 blobs that are not in it"),
+        (drop_a_blob_and_its_line, "lacks 1 blobs"),
         (lambda members: members.pop("manifest.json"), "manifest"),
         (lambda members: change_manifest(members, lambda m: m.update(format=9)), "has format 9"),
-        (drop_the_state_and_its_line, "names no state"),
+        (drop_the_state_and_its_line, "lists no state"),
     ],
 )
 def test_an_archive_that_somebody_changed_is_refused(tmp_path, file, change, problem):
@@ -346,13 +346,13 @@ def test_ctrl_c_leaves_no_state_half_replaced(source, file, monkeypatch):
 
 
 def test_a_directory_without_state_cannot_be_backed_up(tmp_path):
-    with pytest.raises(StorageError, match="holds no state"):
+    with pytest.raises(StorageError, match="contains no cluster state"):
         backup.create_from(tmp_path, tmp_path / "b.tar.gz", "linux")
 
 
 def test_a_controller_that_has_never_had_an_entry_replaces_no_backup(tmp_path, file):
     Store(tmp_path / "newcomer").close()
-    with pytest.raises(StorageError, match="no state of a cluster yet"):
+    with pytest.raises(StorageError, match="no cluster state yet"):
         backup.create_from(tmp_path / "newcomer", file, "linux")
     assert backup.check(file).jobs == 6
 
@@ -361,8 +361,8 @@ def test_a_restore_that_was_cut_short_is_named_also_where_it_has_taken_the_log_a
     (source / "raft").rename(tmp_path / "aside")
     (source / "restoring").touch()
     assert flurm(["storage", "check", str(source)]) == 1
-    assert "cut short" in capsys.readouterr().out
-    with pytest.raises(StorageError, match="cut short"):
+    assert "was interrupted" in capsys.readouterr().out
+    with pytest.raises(StorageError, match="was interrupted"):
         backup.create_from(source, tmp_path / "b.tar.gz", "linux")
 
 
@@ -400,7 +400,7 @@ def test_a_backup_takes_the_place_of_an_older_one_and_of_no_other_file(tmp_path,
     file.write_bytes(file.read_bytes()[:-20])
     done = [flurm(["backup", "create", "--config", str(config), str(each)]) for each in (file, empty, config, pipe)]
     assert (done, config.read_text(), pipe.is_fifo()) == ([0, 0, 1, 1], text, True)
-    assert "is no backup" in capsys.readouterr().err
+    assert "is not a FLURM backup" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("options", [[], ["--hold"]])
@@ -463,7 +463,7 @@ def test_a_backup_beside_a_controller_that_is_starting_advises_to_wait(tmp_path,
     with StateDirLock(source):
         assert flurm(["backup", "create", "--config", str(tmp_path / "flurm.toml"), str(tmp_path / "new")]) == 1
     told = capsys.readouterr().err
-    assert "Try again" in told and "stop that one" not in told
+    assert "Try again" in told and "stop that process" not in told
 
 
 def test_a_file_that_does_not_begin_as_a_backup_may_be_one_that_is_wrapped(tmp_path):

@@ -117,7 +117,7 @@ def test_a_log_that_begins_after_the_snapshot_is_damage(directory):
     for path in (directory / "snapshots").iterdir():
         path.unlink()
     segments(directory)[0].unlink()
-    assert ["as the first one" in finding.problem for finding in damage(directory)] == [True]
+    assert ["the Raft log starts at entry" in finding.problem for finding in damage(directory)] == [True]
 
 
 def test_a_hard_state_that_was_lost_is_missed(directory):
@@ -148,11 +148,11 @@ def test_a_directory_that_a_controller_holds_is_refused_unless_asked_for(directo
 
 
 def test_a_directory_without_state_is_an_error_and_stays_as_it_is(tmp_path):
-    with pytest.raises(StorageError, match="holds no state"):
+    with pytest.raises(StorageError, match="contains no cluster state"):
         check(tmp_path)
     for nothing in (tmp_path, tmp_path / "nowhere"):
         status, told = storage("check", nothing)
-        assert (status, "holds no state" in told) == (1, True)
+        assert (status, "contains no cluster state" in told) == (1, True)
     assert list(tmp_path.iterdir()) == []
 
 

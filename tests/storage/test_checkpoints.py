@@ -125,9 +125,9 @@ def test_the_last_one_stays_and_a_fault_is_told_once_until_it_is_over(controller
             controller.pass_interval()
             controller.pass_interval()
         assert backup.check(controller.checkpoints.file).jobs == 1
-        assert "last room" in controller.env.published.checkpoints.failure
+        assert "not enough free disk space" in controller.env.published.checkpoints.failure
         controller.pass_interval()
-    assert [each["event"] for each in logs] == ["checkpoint failed", "checkpoints are written again"]
+    assert [each["event"] for each in logs] == ["checkpoint failed", "checkpoint writes are succeeding again"]
     assert controller.env.published.checkpoints.failure is None
     assert backup.check(controller.checkpoints.file).jobs == 2
 

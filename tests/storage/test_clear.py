@@ -97,7 +97,7 @@ def test_what_a_crash_cut_short_opens_for_nobody_until_it_is_finished(used, monk
     with pytest.raises(Crash):
         clear(used)
     monkeypatch.undo()
-    with pytest.raises(StorageError, match="cut short"):
+    with pytest.raises(StorageError, match="was interrupted"):
         newest(used)
     clear(used)
     assert not newest(used).cluster.jobs

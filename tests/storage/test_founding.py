@@ -65,6 +65,6 @@ def test_nothing_is_founded_under_a_running_controller(tmp_path):
 
 def test_what_fails_on_the_way_leaves_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr(founding.HardStateFile, "save", lambda *_: (_ for _ in ()).throw(OSError(28, "full")))
-    with pytest.raises(StorageError, match="founding a cluster"):
+    with pytest.raises(StorageError, match="creating the initial cluster state"):
         founding.found(tmp_path, CLUSTER, {DIGEST: SCRIPT})
     assert {path.name for path in tmp_path.iterdir()} <= {"lock"}

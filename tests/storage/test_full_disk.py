@@ -70,7 +70,7 @@ def test_after_a_failed_sync_or_cut_nothing_is_written_until_the_log_is_opened_a
         log.append(entries(4, 5))
     device.sync_fails, device.truncate_fails, device.room = False, False, None
     assert log.last_index == 3
-    with pytest.raises(LogPoisoned, match="open it anew"):
+    with pytest.raises(LogPoisoned, match="it must be reopened"):
         log.append(entries(4, 5))
     log.close()
     log = SegmentLog(tmp_path)

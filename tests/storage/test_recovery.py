@@ -63,7 +63,7 @@ def test_a_flipped_bit_inside_the_last_batch_is_no_torn_write_and_is_refused(tmp
     path = log_with(tmp_path, entries(1, 2), entries(3, 6, size=400))
     whole = path.read_bytes()
     path.write_bytes(flipped(whole, whole.index(b"4.....") + 100))
-    with pytest.raises(CorruptLog, match="yet entry 5 behind it is readable"):
+    with pytest.raises(CorruptLog, match="the later entry 5 is readable"):
         SegmentLog(tmp_path)
 
 
@@ -125,7 +125,7 @@ def test_what_follows_a_torn_batch_in_a_segment_of_full_length_is_judged_as_with
     assert log.torn.length == 4 * (2000 + RECORD_OVERHEAD)
     log.close()
     path.write_bytes(flipped(whole, whole.index(b"4.....") + 100) + bytes(1024 * 1024))
-    with pytest.raises(CorruptLog, match="yet entry 5 behind it is readable"):
+    with pytest.raises(CorruptLog, match="the later entry 5 is readable"):
         SegmentLog(tmp_path)
 
 

@@ -60,7 +60,7 @@ def test_a_link_that_the_owner_of_a_state_directory_put_there_has_root_write_now
     (state / "lock").symlink_to(elsewhere)
     for each in (state, state / "lock"):
         os.chown(each, 65534, 65534, follow_symlinks=False)
-    with pytest.raises(StorageError, match="65534 has put the link lock there"):
+    with pytest.raises(StorageError, match="link lock, which is owned by untrusted user 65534"):
         StateDirLock(state).acquire()
     assert (elsewhere.read_text(), elsewhere.stat().st_uid) == ("of root", 0)
 
@@ -207,7 +207,7 @@ def test_when_no_snapshot_reaches_the_log_opening_is_refused_and_the_directory_i
     store_with(tmp_path, [4, 8], upto=11)
     for path in (tmp_path / "snapshots").iterdir():
         path.write_bytes(path.read_bytes()[:-1])
-    with pytest.raises(CorruptLog, match=r"expected entry 1, found 5 .*snapshot-0+8.snap is damaged"):
+    with pytest.raises(CorruptLog, match=r"expected entry 1, but .* starts at entry 5\b.*snapshot-0+8.snap is damaged"):
         Store(tmp_path)
     with StateDirLock(tmp_path):
         pass

@@ -125,7 +125,7 @@ def test_after_a_restart_what_was_durable_need_not_be_sent_again(members):
     follower.close()
     again = members("follower")
     assert again.do(chunks[3]) == ChunkFailed(
-        50, 2 * PIECE_BYTES, f"the pieces before byte {3 * PIECE_BYTES} are missing"
+        50, 2 * PIECE_BYTES, f"the snapshot chunks before byte {3 * PIECE_BYTES} are missing"
     )
     assert [again.do(chunk) for chunk in pieces(leader, 50, 2 * PIECE_BYTES)][-1] == SnapshotStored(50, 1, CLUSTER)
     assert again.store.snapshots.newest().snapshot.content == STATE

@@ -115,7 +115,7 @@ def test_nothing_is_overwritten_unless_asked(bootstrapped, again):
     words = [bootstrapped if word == "PLACE" else word for word in again]
     kept = _contents(bootstrapped)
     status, _, complaints = flurm_cert(*words)
-    assert (status, "exists already; --force overwrites it" in complaints) == (1, True)
+    assert (status, "already exists; use --force to overwrite it" in complaints) == (1, True)
     assert _contents(bootstrapped) == kept
     assert flurm_cert(*words, "--force")[0] == 0
     assert _contents(bootstrapped) != kept
@@ -173,7 +173,7 @@ def test_what_root_renews_stays_the_controllers_to_read(bootstrapped):
 def test_without_an_authority_it_says_how_to_make_one(tmp_path):
     status, _, complaints = flurm_cert("issue", "ctl1", "--ca", tmp_path)
     assert status == 1
-    assert "No such file or directory; make an authority with `flurm cert ca" in complaints
+    assert "No such file or directory; create a certificate authority with `flurm cert ca" in complaints
 
 
 def test_a_name_that_leads_elsewhere_is_refused(bootstrapped):
@@ -207,7 +207,7 @@ def test_show_gives_json(bootstrapped):
 
 def test_show_refuses_what_is_no_certificate(bootstrapped):
     status, _, complaints = flurm_cert("show", bootstrapped / "ctl1" / "key.pem")
-    assert (status, "holds no certificate in PEM" in complaints) == (1, True)
+    assert (status, "does not contain a PEM certificate" in complaints) == (1, True)
 
 
 def _authority(place, cluster="blue", days=100):

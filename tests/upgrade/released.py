@@ -20,6 +20,9 @@ FIRST = "13b9d49"
 SECOND = "95a7e4d2"
 TODAY = Path(__file__).parents[2]
 PACKAGES = ("flurm", "protocol", "actors", "supervisors")
+# Each log event in its current wording, then in that of earlier releases.
+REGISTERED = ("registered with the controller", "registered")
+REGISTRATION_FAILED = ("node registration failed; will retry", "not registered")
 NODE = """\
 node_name = "n1"
 
@@ -76,17 +79,18 @@ class Mixed(Daemons):
 
     def restart_controller(self, code: Path | None = None) -> None:
         """Kill the controller, start it with this code or as it was, and wait until the node has registered again."""
-        missed, registered = self.told("not registered"), self.told("registered")
+        missed, registered = self.told(*REGISTRATION_FAILED), self.told(*REGISTERED)
         self.kill_controller()
-        self.await_that("the node misses the controller", lambda: self.told("not registered") > missed)
+        self.await_that("the node misses the controller", lambda: self.told(*REGISTRATION_FAILED) > missed)
         if code is not None:
             self.wrap = running(code)
         self.start()
-        self.await_that("the node is registered again", lambda: self.told("registered") > registered)
+        self.await_that("the node is registered again", lambda: self.told(*REGISTERED) > registered)
 
-    def told(self, event: str) -> int:
-        """How often the node daemon has logged this."""
-        return (self.place / "log" / "flurmd.log").read_text().count(f'"event": "{event}"')
+    def told(self, *events: str) -> int:
+        """How often the node daemon has logged any of these events."""
+        log = (self.place / "log" / "flurmd.log").read_text()
+        return sum(log.count(f'"event": "{event}"') for event in events)
 
     def restart_node(self, code: Path) -> None:
         """Stop the node daemon as its service manager does, and start it with this code."""

@@ -51,8 +51,8 @@ IN_LINE_S = 3.0
 MOST_IN_LINE = 24
 MOST_LEFT_BEHIND = 4
 _NAME = "job submit plugins"
-_FAILED = "the site's job_submit failed; tell an administrator"
-_TOO_LONG = "the site's job_submit script took too long; tell an administrator"
+_FAILED = "the site's job_submit plugin failed; contact an administrator"
+_TOO_LONG = "the site's job_submit script took too long; contact an administrator"
 
 log = structlog.get_logger(__name__)
 
@@ -82,7 +82,7 @@ def _plugin(name: str, config: Config) -> Plugin:
                 return Logging()
     except Exception as error:
         raise ConfigError(
-            f"a script that can be loaded: {error}", file=config.slurm_conf or config.source or "defaults",
+            f"cannot load the job_submit script: {error}", file=config.slurm_conf or config.source or "defaults",
             key="JobSubmitPlugins", value=name,
         ) from error  # fmt: skip
     raise AssertionError(name)
@@ -106,10 +106,12 @@ class Chain:
         try:
             worker = self._current(context.config)
         except ConfigError as error:
-            log.error("job_submit: all is refused until the script can be loaded", reason=str(error))
+            log.error(
+                "job_submit: cannot load the script; rejecting all job submissions and updates", reason=str(error)
+            )
             return Verdict(ERROR, _FAILED, failure=str(error))
         if worker is None:
-            return Verdict(ERROR, _TOO_LONG, failure="scripts do not end")
+            return Verdict(ERROR, _TOO_LONG, failure="too many timed-out job_submit scripts are still running")
         case = Case(JobView(record, context, part), context, job)
         with self._line.admitted(_NAME, context.uid):
             turn = worker.begin(case)
@@ -117,9 +119,11 @@ class Chain:
                 raise Overloaded(_NAME, len(self._line))
             is_done = turn.done.wait(turn.taken_s + self._limit_s + GRACE_S - time.monotonic())
         if not is_done:
-            log.error("job_submit: left behind a script that does not end", uid=context.uid)
+            log.error(
+                "job_submit: the script timed out and cannot be interrupted; abandoning its thread", uid=context.uid
+            )
             self._leave_behind(worker)
-            return Verdict(ERROR, _TOO_LONG, failure="a script does not end")
+            return Verdict(ERROR, _TOO_LONG, failure="a job_submit script timed out and cannot be interrupted")
         make_readable(record)  # scripts write bytes, too
         is_heard = case.job is None or context.version >= Version.V23_02
         return Verdict(turn.code, "\n".join(case.messages) if is_heard and case.messages else None, case.failure)
@@ -171,7 +175,7 @@ class _Worker:
         self._plugins = _plugins(config)
         self._limit_s = limit_s
         self._turns: SimpleQueue[_Turn | None] = SimpleQueue()
-        self._thread = helper("asks job submit plugins", self._run, owner=APPLICATION)
+        self._thread = helper("runs job submit plugins", self._run, owner=APPLICATION)
         self._thread.start()
 
     @property
@@ -195,7 +199,7 @@ class _Worker:
                 continue
             watch = threading.Timer(self._limit_s, _interrupt, (self._thread,)) if self._has_python() else None
             if watch is not None:
-                watch.name = name_of("ends a job submit plugin that takes too long")
+                watch.name = name_of("interrupts a job submit plugin that times out")
                 watch.start()
             try:
                 turn.code = self._look(turn.case)

@@ -163,7 +163,9 @@ class LuaScript:
             raise TimeoutError(str(self._path))
         if not ok or isinstance(result, bool) or not isinstance(result, int | float):
             reason = "non-numeric return code" if ok else _text(result)
-            log.error("job_submit/lua: the request passes", file=str(self._path), reason=reason)
+            log.error(
+                "job_submit/lua: the script failed; accepting the request anyway", file=str(self._path), reason=reason
+            )
             case.failure = reason
             return 0
         return int(result)
@@ -179,7 +181,10 @@ class LuaScript:
     def _tell(self, text: bytes) -> None:
         """slurm.log_user: a line for the user."""
         if self._case is None:
-            log.error("job_submit/lua: log_user while there is no request", said=_text(text))
+            log.error(
+                "job_submit/lua: slurm.log_user was called outside a request; no user sees the message",
+                said=_text(text),
+            )
         else:
             self._case.messages.append(_text(text))
 
@@ -220,7 +225,7 @@ class LuaScript:
 def _from_lua(value: Any) -> Any:
     """Raises TypeError for what no field can hold, such as a table."""
     if not isinstance(value, bytes | int | float | None):
-        raise TypeError("neither a text nor a number")
+        raise TypeError("expected a string or a number")
     return _text(value) if isinstance(value, bytes) else value
 
 

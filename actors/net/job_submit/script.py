@@ -47,9 +47,13 @@ class Script:
         try:
             check_writers(self._path)
             self._loaded = self._load(self._path)
-            log.info("job_submit: read again", file=str(self._path))
+            log.info("job_submit: reloaded the changed script", file=str(self._path))
         except Exception as error:
-            log.error("job_submit: using the previous script", file=str(self._path), reason=str(error))
+            log.error(
+                "job_submit: cannot load the changed script; using the previous script",
+                file=str(self._path),
+                reason=str(error),
+            )
 
     def _stamp_now(self) -> tuple[int, ...] | None:
         try:

@@ -56,9 +56,12 @@ def fetch_key(
             except (OSError, TooLong, msgspec.DecodeError) as error:
                 said.append(f"{door}: {error}")
         if time.monotonic() > deadline_s:
-            raise JoinFailed("; ".join(said) or "the token names no controller")
+            raise JoinFailed("; ".join(said) or "the join token contains no controller address")
         if tell is not None:
-            tell(f"no controller gives the key yet, trying for {patience_s:.0f} s: {'; '.join(said)}")
+            tell(
+                f"cannot get the MUNGE key from any controller yet; retrying for up to {patience_s:.0f} s: "
+                f"{'; '.join(said)}"
+            )
             tell = None
         time.sleep(POLL_S)
 
@@ -93,4 +96,4 @@ def _check(connection: ssl.SSLSocket, cluster: str) -> None:
     names: Any = (connection.getpeercert() or {}).get("subjectAltName", ())
     found = [parse_uri(value) for kind, value in names if kind == "URI"]
     if not any(each is not None and each[1] == "controller" and is_same_cluster(each[0], cluster) for each in found):
-        raise OSError(f"its certificate is not that of a controller of cluster {cluster}")
+        raise OSError(f"the server's certificate does not belong to a controller of cluster {cluster}")

@@ -88,7 +88,7 @@ class JoinDoor:
         self._sockets = listening_at_all_of(config.slurmctld_host, config.join_port, in_each_family=uses_ipv6(config))
         self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
         for each in self._sockets:
-            helper("waits for nodes that join", partial(self._accept, each)).start()
+            helper("accepts connections from joining nodes", partial(self._accept, each)).start()
 
     def close(self) -> None:
         """Let nobody in any more."""
@@ -103,11 +103,11 @@ class JoinDoor:
                 plain, peer = listening.accept()
             except OSError as error:
                 if not self._closed:
-                    log.warning("accept failed", reason=str(error))
+                    log.warning("cannot accept a connection on join_port", reason=str(error))
                     time.sleep(0.1)
                 continue
             self._places.take(plain, peer[0])
-            helper("lets a node join", partial(self._serve, plain, peer[0])).start()
+            helper("handles a node's join request", partial(self._serve, plain, peer[0])).start()
 
     def _serve(self, plain: socket.socket, peer: str) -> None:
         deadline_s = time.monotonic() + PATIENCE_S
@@ -119,7 +119,7 @@ class JoinDoor:
                 if line:
                     messages.send(connection, self._answer(line, plain, peer))
         except (OSError, TooLong) as error:
-            log.warning("node did not join", peer=peer, reason=str(error))
+            log.warning("node join request failed", peer=peer, reason=str(error))
         finally:
             self._places.leave(plain)
             plain.close()
@@ -129,7 +129,7 @@ class JoinDoor:
         try:
             self._shown = self._read()
         except CertificateError as error:
-            log.error("new certificate not taken", reason=str(error))
+            log.error("cannot load the new TLS certificate; keeping the previous one", reason=str(error))
         return self._shown
 
     def _read(self) -> ssl.SSLContext:
@@ -143,17 +143,19 @@ class JoinDoor:
         try:
             wish = msgspec.json.decode(line, type=Join)
             if not NODE_NAME.fullmatch(wish.node) or not ATTEMPT.fullmatch(wish.attempt):
-                raise BadToken("expected the name of a node, and 16 to 64 letters and digits as the attempt's number")
+                raise BadToken(
+                    "invalid join request: expected a node name and an attempt ID of 16 to 64 letters and digits"
+                )
             claims = tokens.prove(self.key, wish.token, self._cluster, time.time())
         except (BadToken, msgspec.DecodeError) as error:
-            log.warning("node did not join", peer=peer, reason=str(error))
+            log.warning("node join request failed", peer=peer, reason=str(error))
             return Answer(error=str(error))
         self._places.know(plain)
         answer = self._use(claims.id, wish)
         if answer.munge_key:
-            log.info("node has the key", node=wish.node, peer=peer, token=claims.id)
+            log.info("sent the MUNGE key to a joining node", node=wish.node, peer=peer, token=claims.id)
         else:
-            log.warning("node did not join", node=wish.node, peer=peer, token=claims.id, reason=answer.error)
+            log.warning("node join request failed", node=wish.node, peer=peer, token=claims.id, reason=answer.error)
         return answer
 
     def _use(self, token: str, wish: Join) -> Answer:

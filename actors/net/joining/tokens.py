@@ -85,7 +85,7 @@ def prove(key: TokenKey, text: str, cluster: str, now_s: float) -> Claims:
     except CredentialError as error:
         raise BadToken(str(error)) from error
     if claims.cluster != cluster:
-        raise BadToken(f"the token is of cluster {claims.cluster}, this is {cluster}")
+        raise BadToken(f"the join token is for cluster {claims.cluster}, but this is cluster {cluster}")
     return claims
 
 
@@ -96,7 +96,7 @@ def read(text: str) -> Claims:
         payload = text.split(".")[1] if len(text) <= MAX_TOKEN and text.count(".") == 2 else ""
         return _claims(msgspec.json.decode(base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4))))
     except (ValueError, msgspec.DecodeError) as error:
-        raise BadToken("expected a token as `flurm nodes token create` prints it") from error
+        raise BadToken("invalid join token: expected a token printed by `flurm nodes token create`") from error
 
 
 def _claims(found: Any) -> Claims:
@@ -104,9 +104,9 @@ def _claims(found: Any) -> Claims:
         wire = msgspec.convert(found, _Wire)
         authorities = tuple(base64.b64decode(each, validate=True) for each in wire.ca)
     except (msgspec.ValidationError, ValueError) as error:
-        raise BadToken(f"this is no join token: {error}") from error
+        raise BadToken(f"invalid join token: {error}") from error
     if wire.aud != PURPOSE:
-        raise BadToken(f"this token is for another purpose: {wire.aud}")
+        raise BadToken(f"this is not a join token; it was issued for another purpose: {wire.aud}")
     return Claims(wire.iss, wire.jti, wire.exp, authorities, tuple(wire.doors), tuple(wire.ctl), wire.uid)
 
 

@@ -70,7 +70,7 @@ class Calls:
                 raise PeerGone(f"{self._to}: {self._over}", sent=False)
             self._pending[number] = pending
         if not self._outbox.put(parcel):
-            self._end(number, error=PeerGone(f"too many requests to {self._to} wait", sent=False))
+            self._end(number, error=PeerGone(f"too many requests to controller {self._to} are queued", sent=False))
         else:
             self._flush()
         wait_s = timeout_s

@@ -42,4 +42,4 @@ class Complaints:
         """Log where a controller's certificate ends soon."""
         if until_s - now_s < WARN_DAYS * DAY_S:
             days = int((until_s - now_s) // DAY_S)
-            self.tell("certificate ends soon", name, peer=name, days=days, remedy="flurm cert renew")
+            self.tell("controller TLS certificate expires soon", name, peer=name, days=days, remedy="flurm cert renew")

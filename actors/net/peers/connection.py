@@ -79,7 +79,7 @@ class Connection:
         except (OSError, FrameError) as error:
             self._reason = self._reason or str(error)
         except Exception as error:
-            log.exception("connection failed")
+            log.exception("unexpected error on a connection to another controller")
             self._reason = repr(error)
         finally:
             self._end()
@@ -102,7 +102,7 @@ class Connection:
         if self.outbox.put(parcel):
             self.flush()
         else:
-            self.close(f"{len(self.outbox)} answers wait, the other side does not read")
+            self.close(f"the other controller is not reading; {len(self.outbox)} replies are queued")
 
     def flush(self) -> None:
         """Write what waits as far as the socket takes it at once; never blocks and never raises."""
@@ -188,7 +188,7 @@ class Connection:
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 return
             if not data:
-                raise ConnectionError("closed by the other side")
+                raise ConnectionError("the other controller closed the connection")
             self._heard_s = self.counters.heard_s = time.monotonic()
             self.counters.bytes_received += len(data)
             self._hand_over(data, receive)
@@ -204,7 +204,7 @@ class Connection:
     def _keep_alive(self) -> None:
         now_s = time.monotonic()
         if now_s - self._heard_s >= self._pace.silence_s:
-            raise ConnectionError(f"heard nothing for {self._pace.silence_s:g} s")
+            raise ConnectionError(f"no data from the other controller for {self._pace.silence_s:g} s")
         if now_s - self._sent_s >= self._pace.alive_s and not self._has_more():
             self.outbox.put_first(Parcel(_ALIVE))
 

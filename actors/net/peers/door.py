@@ -55,7 +55,9 @@ class Door:
         self._closed = False
         self._sockets = listening_at_all_of(host, port, in_each_family=in_each_family, backlog=BACKLOG)
         self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
-        self._threads = [helper("waits for other controllers", partial(self._run, each)) for each in self._sockets]
+        self._threads = [
+            helper("accepts connections from other controllers", partial(self._run, each)) for each in self._sockets
+        ]
 
     def start(self) -> None:
         """Begin to let members in."""
@@ -81,7 +83,7 @@ class Door:
                 plain, (host, *_) = listening.accept()
             except OSError as error:
                 if not self._closed:
-                    self._own.complaints.tell("peer not accepted", str(error), reason=str(error))
+                    self._own.complaints.tell("cannot accept a connection on raft_port", str(error), reason=str(error))
                     time.sleep(ACCEPT_AGAIN_S)  # no descriptor is free: nothing to wait for
                 continue
             if self._members() is None:
@@ -94,11 +96,11 @@ class Door:
 
     def _receive(self, plain: socket.socket, host: str) -> None:
         try:
-            helper("hears from another controller", lambda: self._meet(plain, host)).start()
+            helper("receives messages from another controller", lambda: self._meet(plain, host)).start()
         except RuntimeError as error:  # the system has no thread left
             self._forget(plain)
             plain.close()
-            self._own.complaints.tell("peer not accepted", str(error), reason=str(error))
+            self._own.complaints.tell("cannot accept a connection on raft_port", str(error), reason=str(error))
 
     def _make_room(self) -> None:
         if len(self._strangers) < MOST_STRANGERS:
@@ -119,7 +121,9 @@ class Door:
         except (OSError, FrameError, Stranger, ValueError) as error:
             if not self._closed:
                 reason = f"{type(error).__name__}: {error}"
-                self._own.complaints.tell("peer refused", host, reason, address=host, reason=reason)
+                self._own.complaints.tell(
+                    "rejected a connection on raft_port", host, reason, address=host, reason=reason
+                )
         finally:
             self._forget(plain)
 
@@ -151,18 +155,27 @@ class Door:
     def _checked(self, hello: object, name: str) -> int:
         """The version to speak. Raises Stranger, FrameError."""
         if not isinstance(hello, Hello):
-            raise FrameError(f"expected Hello, came {type(hello).__name__}")
+            raise FrameError(f"controller handshake: expected Hello, received {type(hello).__name__}")
         if hello.cluster != self._own.tls.cluster:
-            raise Stranger(f"it is of cluster {hello.cluster!r}, this is {self._own.tls.cluster!r}")
+            raise Stranger(
+                f"the peer belongs to cluster {hello.cluster!r}, but this is cluster {self._own.tls.cluster!r}"
+            )
         if hello.sender != name:
-            raise Stranger(f"it calls itself {hello.sender!r}, its certificate is of {name!r}")
+            raise Stranger(f"the peer identifies itself as {hello.sender!r}, but its certificate is for {name!r}")
         if hello.receiver != self._own.tls.member:
-            raise Stranger(f"it wants {hello.receiver!r}, this is {self._own.tls.member!r}")
+            raise Stranger(
+                f"the peer tried to reach controller {hello.receiver!r}, but this is {self._own.tls.member!r}"
+            )
         if name not in (self._members() or ()):
-            raise Stranger(f"{name!r} is not a member")
+            raise Stranger(f"{name!r} is not a member of this cluster")
         if hello.oldest > VERSION or hello.newest < OLDEST:
-            spoken = f"it speaks {hello.oldest} to {hello.newest}, this {OLDEST} to {VERSION}"
-            raise Stranger(f"{spoken}: the two releases cannot be one cluster, see docs/administration/upgrading.md")
+            spoken = (
+                f"the peer supports protocol versions {hello.oldest} to {hello.newest} and this controller supports "
+                f"{OLDEST} to {VERSION}"
+            )
+            raise Stranger(
+                f"{spoken}: the two releases cannot run in one cluster; see docs/administration/upgrading.md"
+            )
         return min(hello.newest, VERSION)
 
 

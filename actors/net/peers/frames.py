@@ -98,7 +98,7 @@ def encode(frame: Frame) -> bytes:
     """The bytes of a frame. Raises FrameError where it is too long."""
     body = _ENCODER.encode(frame)
     if len(body) > MOST_BYTES:
-        raise FrameError(f"{len(body)} bytes, no more than {MOST_BYTES} may be in a frame")
+        raise FrameError(f"cannot send a frame of {len(body)} bytes to another controller; the limit is {MOST_BYTES}")
     return len(body).to_bytes(HEADER, "big") + body
 
 
@@ -122,7 +122,7 @@ class Reader:
         while len(self._bytes) - at >= HEADER:
             length = int.from_bytes(self._bytes[at : at + HEADER], "big")
             if length > self.most_bytes:
-                raise FrameError(f"a frame of {length} bytes, no more than {self.most_bytes} may come")
+                raise FrameError(f"the peer sent a frame of {length} bytes; the limit is {self.most_bytes}")
             if len(self._bytes) - at < HEADER + length:
                 break
             found.append(self._decoded(at + HEADER, length))
@@ -136,4 +136,4 @@ class Reader:
             with memoryview(self._bytes) as view, view[at : at + length] as body:
                 return _DECODER.decode(body)
         except (msgspec.DecodeError, ValueError) as error:
-            raise FrameError(f"not a frame: {error}") from error
+            raise FrameError(f"cannot decode a frame from another controller: {error}") from error

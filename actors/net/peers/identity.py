@@ -51,9 +51,9 @@ class Tls:
                 self._read_at = stamp
                 try:
                     self._contexts = self._load()
-                    log.info("certificate read again", until_s=self._contexts.until_s)
+                    log.info("TLS certificate reloaded", until_s=self._contexts.until_s)
                 except CertificateError as error:
-                    log.error("new certificate not taken", reason=str(error))
+                    log.error("cannot load the new TLS certificate; keeping the previous one", reason=str(error))
             return self._contexts
 
     def _stamp(self) -> tuple[object, ...]:
@@ -68,7 +68,9 @@ class Tls:
             raise CertificateError(f"cannot read {self.files.key}: {error.strerror}; run as its owner") from error
         except OSError as error:
             files = f"{self.files.ca}, {self.files.certificate}, {self.files.key}"
-            raise CertificateError(f"these do not go together or cannot be read: {files}: {error}") from error
+            raise CertificateError(
+                f"the TLS CA, certificate and key do not match or cannot be read: {files}: {error}"
+            ) from error
         return Contexts(server, client, said.until_s)
 
     def _checked(self) -> Description:
@@ -102,9 +104,9 @@ class Tls:
         uris = [value for kind, value in names if kind == "URI"]
         cluster, kind, name = next((found for uri in uris if (found := parse_uri(uri))), ("", "", ""))
         if not is_same_cluster(cluster, self.cluster):
-            raise Stranger(f"its certificate is of cluster {cluster!r}, expected {self.cluster!r}")
+            raise Stranger(f"the peer's certificate is for cluster {cluster!r}, expected {self.cluster!r}")
         if kind != "controller" or not name:
-            raise Stranger(f"its certificate is not a controller's: {', '.join(uris)}")
+            raise Stranger(f"the peer's certificate is not a controller certificate: {', '.join(uris)}")
         return name, int(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
 
 

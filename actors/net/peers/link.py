@@ -70,7 +70,7 @@ class Link:
         self._failures = 0
         self._failed_s = 0.0
         self._kicked = threading.Event()
-        self._thread = helper(f"{lane.value} to {name}", self._run)
+        self._thread = helper(f"maintains the {lane.value} connection to controller {name}", self._run)
 
     def start(self) -> None:
         """Begin to connect."""
@@ -81,7 +81,7 @@ class Link:
         self._closed = True
         self._kicked.set()
         if (connection := self._connection) is not None:
-            connection.close("closed here")
+            connection.close("this controller closed the connection")
 
     def join(self, timeout_s: float) -> None:
         """Wait for the thread; one that is just connecting may take a little longer."""
@@ -140,7 +140,7 @@ class Link:
             if not self._closed:
                 self._wait()
         self.outbox.clear()
-        self.calls.close("no longer a member")
+        self.calls.close("the other controller is no longer a member of the cluster")
 
     def _serve(self, tls: ssl.SSLSocket) -> None:
         began_s = time.monotonic()
@@ -149,7 +149,7 @@ class Link:
         self.outbox.most = self._limits.most
         self._connection = connection
         if self._closed:
-            connection.close("closed here")
+            connection.close("this controller closed the connection")
         reason = connection.run(self._receive)
         self._connection = None
         self.outbox.most = self._away_most
@@ -168,7 +168,7 @@ class Link:
         self.calls.fail(reason)
         if not self._closed:
             self._own.complaints.tell(
-                "peer away",
+                "cannot reach another controller",
                 self.name,
                 reason,
                 peer=self.name,
@@ -206,20 +206,20 @@ class Link:
     def _greet(self, tls: ssl.SSLSocket, deadline_s: float) -> None:
         name, self.until_s = self._own.tls.other_side(tls)
         if name != self.name:
-            raise Stranger(f"its certificate is of {name!r}, expected {self.name!r}")
+            raise Stranger(f"the peer's certificate is for controller {name!r}, expected {self.name!r}")
         self._own.complaints.warn_of_end(name, self.until_s, time.time())
         own = self._own.tls
         with contextlib.suppress(ssl.SSLEOFError, ConnectionError):  # who refuses our certificate has said so: read it
             wire.write_frame(tls, Hello(OLDEST, VERSION, own.cluster, own.member, self.name, self.lane), deadline_s)
         welcome = wire.read_frame(tls, deadline_s)
         if not isinstance(welcome, Welcome) or welcome.member != self.name:
-            raise FrameError(f"expected Welcome, came {type(welcome).__name__}")
+            raise FrameError(f"controller handshake: expected Welcome, received {type(welcome).__name__}")
         if not OLDEST <= welcome.version <= VERSION:
-            raise FrameError(f"version {welcome.version} was not offered")
+            raise FrameError(f"the peer chose protocol version {welcome.version}, which was not offered")
 
     def _receive(self, frame: Frame) -> None:
         if self.lane is not Lane.CALL or not isinstance(frame, Answered | Refused):
-            raise FrameError(f"{type(frame).__name__} may not come here")
+            raise FrameError(f"unexpected {type(frame).__name__} frame on this controller connection")
         self.calls.take(frame)
 
 

@@ -141,7 +141,9 @@ class Peers:
             data = encode(Carried(message))  # type: ignore[arg-type]
         except FrameError as error:
             peer.counters[lane].dropped += 1
-            self._own.complaints.tell("message not sent", to, peer=to, reason=str(error))
+            self._own.complaints.tell(
+                "cannot encode a Raft message for another controller; dropping it", to, peer=to, reason=str(error)
+            )
             return
         peer.links[lane].send(data)
 
@@ -199,7 +201,7 @@ class Peers:
             before = peer.incoming.get(lane)
             peer.incoming[lane] = connection
         if before is not None:
-            before.close("it has connected again")
+            before.close("the other controller opened a new connection that replaces this one")
         for link in peer.links.values():
             link.kick()
         reason = connection.run(lambda frame: self._receive(name, lane, frame, connection))
@@ -207,34 +209,40 @@ class Peers:
             if peer.incoming.get(lane) is connection:
                 del peer.incoming[lane]
         if not self._closed:
-            self._own.complaints.tell("peer left", name, lane.value, peer=name, lane=lane.value, reason=reason)
+            self._own.complaints.tell(
+                "connection from another controller closed", name, lane.value, peer=name, lane=lane.value, reason=reason
+            )
 
     def _receive(self, name: str, lane: Lane, frame: Frame, connection: Connection) -> None:
         """Raises FrameError for what may not come here."""
         if self._closed:
-            raise FrameError("closed here")
+            raise FrameError("this controller closed the connection")
         match frame:
             case Carried(message) if lane is not Lane.CALL:
                 if message.sender != name:
-                    raise FrameError(f"a message of {message.sender!r} came from {name!r}")
+                    raise FrameError(f"controller {name!r} sent a message that claims to be from {message.sender!r}")
                 self._deliver(name, message)
             case Call(number, kind, payload) if lane is Lane.CALL:
                 self._serve(name, kind, payload, Answer(number, connection))
             case _:
-                raise FrameError(f"{type(frame).__name__} may not come here")
+                raise FrameError(f"unexpected {type(frame).__name__} frame on this controller connection")
 
     def _deliver(self, name: str, message: Message) -> None:
         """What the receiver fails at is lost, as any message may be; the connection has no part in it."""
         try:
             self.deliver(name, message)
         except Exception:
-            log.exception("message not delivered", peer=name, message=type(message).__name__)
+            log.exception(
+                "unexpected error while handling a Raft message from another controller",
+                peer=name,
+                message=type(message).__name__,
+            )
 
     def _serve(self, name: str, kind: str, payload: bytes, answer: Answer) -> None:
         try:
             self.serve(name, kind, payload, answer)
         except Exception as error:
-            log.exception("request not served", peer=name, kind=kind)
+            log.exception("unexpected error while handling a request from another controller", peer=name, kind=kind)
             answer.fail(repr(error))
 
 
@@ -247,7 +255,7 @@ def _close(peer: _Peer) -> None:
     for link in peer.links.values():
         link.close()
     for connection in list(peer.incoming.values()):
-        connection.close("no longer a member")
+        connection.close("the other controller is no longer a member of the cluster")
 
 
 def _status(name: str, peer: _Peer) -> PeerStatus:

@@ -54,7 +54,7 @@ def left_s(deadline_s: float) -> float:
     """Seconds until a deadline. Raises TimeoutError when there are none."""
     left = deadline_s - time.monotonic()
     if left <= 0:
-        raise TimeoutError("the handshake took too long")
+        raise TimeoutError("the handshake with the other controller timed out")
     return left
 
 
@@ -79,6 +79,8 @@ def _read(tls: ssl.SSLSocket, size: int, deadline_s: float) -> bytes:
         tls.settimeout(left_s(deadline_s))
         part = tls.recv(size - len(data))
         if not part:
-            raise FrameError("closed during the handshake; the other side's log says why")
+            raise FrameError(
+                "the other controller closed the connection during the handshake; see its log for the reason"
+            )
         data += part
     return data

@@ -54,13 +54,15 @@ def engine_of(url: str) -> sa.Engine:
         given = sa.make_url(url)
         driven = given.set(drivername=_DRIVERS[given.get_backend_name()])
     except (sa.exc.ArgumentError, KeyError, ValueError):
-        raise Away(f"the database's URL has to begin with one of {', '.join(_DRIVERS)}, and ://") from None
+        raise Away(
+            f"the accounting database URL must begin with one of {', '.join(_DRIVERS)}, followed by ://"
+        ) from None
     kind = driven.get_backend_name()
     level = {"isolation_level": "READ COMMITTED"} if kind == "mysql" else {}
     try:
         return sa.create_engine(driven, connect_args=_ARGUMENTS[kind], pool_pre_ping=True, max_overflow=32, **level)
     except ImportError:
-        raise Away(lacking("the database", kind.replace("mysql", "mariadb"))) from None
+        raise Away(lacking("the accounting database", kind.replace("mysql", "mariadb"))) from None
 
 
 class Database:
@@ -96,13 +98,16 @@ class Database:
             if missing := [table for table in schema.HISTORY if table.name not in there]:
                 with _alone(connection), connection.begin():
                     schema.METADATA.create_all(connection, missing)
-                log.warning("tables of the history were missing, and begin empty", tables=[*map(str, missing)])
+                log.warning("accounting tables were missing and have been recreated empty", tables=[*map(str, missing)])
 
     @contextmanager
     def reading(self) -> Iterator[sa.Connection]:
         """A connection. What the database says of the values that it is given is raised as it is."""
         if self._opened and _inode(self._opened[0]) != self._opened[1]:  # SQLite would write on, for nobody
-            raise Away(f"{self._opened[0]} was removed or replaced while in use: put it back, or restart its daemon")
+            raise Away(
+                f"accounting database {self._opened[0]} was removed or replaced while in use: put it back, or "
+                "restart the daemon"
+            )
         try:
             with self._engine.connect() as connection:
                 yield connection
@@ -125,7 +130,7 @@ class Database:
     def writing(self) -> Iterator[sa.Connection]:
         """A transaction, durable at its end."""
         if not self._writer.acquire(timeout=_WAIT_S):
-            raise Away(f"it has not finished a change in {_WAIT_S} s")
+            raise Away(f"an earlier write to the accounting database has not finished within {_WAIT_S} s")
         try:
             with self.reading() as connection, connection.begin():
                 yield connection
@@ -156,7 +161,10 @@ def _check_encoding(connection: sa.Connection) -> None:
     if connection.dialect.name == "postgresql":
         found = connection.scalar(sa.text("SHOW server_encoding"))
         if found != "UTF8":
-            raise Away(f"its encoding {found} cannot hold every job's name: create it with ENCODING 'UTF8'")
+            raise Away(
+                f"the database encoding {found} cannot represent all job names: create the database with ENCODING "
+                "'UTF8'"
+            )
 
 
 def _is_current(connection: sa.Connection) -> bool:
@@ -171,7 +179,7 @@ def _alone(connection: sa.Connection) -> Iterator[None]:
     """Daemons that start together on one server's database change its tables one after the other."""
     take, give = _LOCKS.get(connection.dialect.name, ("SELECT 1", "SELECT 1"))
     if not connection.scalar(sa.text(take)):
-        raise Away("another daemon is changing its tables")
+        raise Away("another daemon is migrating the accounting database schema")
     connection.commit()
     try:
         yield
@@ -188,7 +196,7 @@ def _migrate(connection: sa.Connection) -> None:
         with _alembic_lock:
             command.upgrade(settings, schema.REVISION)
     except util.CommandError as error:
-        raise Away(f"a newer release has written it: {error}") from error
+        raise Away(f"the accounting database was written by a newer release: {error}") from error
 
 
 def check_size(connection: sa.Connection, content: bytes) -> None:

@@ -206,9 +206,13 @@ def modify(request: wire.DbdModifyJob, draft: Draft, connection: sa.Connection) 
     his, others = ("derived_ec", "derived_es", "extra"), ("admin_comment", "system_comment", "wckey")
     values = {name: value for name in (*his, *others) if (value := getattr(request.rec, name)) not in (None, NO_VAL)}
     if request.rec.tres_alloc_str:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM does not change what a job has had")
+        raise TurnedDown(
+            Errno.ESLURM_NOT_SUPPORTED, "FLURM does not support changing the allocated TRES in a job record"
+        )
     if any(isinstance(each, str) and len(each) > NAME for each in values.values()):  # everybody's sacct reads them
-        raise TurnedDown(Errno.ESLURM_PATHNAME_TOO_LONG, f"A job's texts have at most {NAME} characters")
+        raise TurnedDown(
+            Errno.ESLURM_PATHNAME_TOO_LONG, f"Text fields of a job record are limited to {NAME} characters"
+        )
     request.cond.flags |= JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE
     said = []
     for job in found(request.cond, draft, connection) if values else ():

@@ -25,8 +25,8 @@ class WentBack(Away):
 
     def __init__(self) -> None:
         super().__init__(
-            "it lacks accounts, or changes of them, that it has had, as when it is restored or made anew: "
-            "once it is as it shall be, restart flurmdbd, and then each slurmctld"
+            "the database has lost accounts or account changes, probably because it was restored or recreated: "
+            "once its contents are correct, restart flurmdbd, and then each slurmctld"
         )
 
 

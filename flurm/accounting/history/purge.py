@@ -100,4 +100,4 @@ def load(database: Database, file: Path) -> None:
             page.rows = [(*row[:2], base64.b64decode(row[2]), *row[3:]) for row in page.rows]
         pages.load(database, page)
     except (gzip.BadGzipFile, EOFError, zlib.error, ValueError, LookupError, sa.exc.StatementError) as error:
-        raise ValueError(f"{file} is no whole archive of FLURM's") from error
+        raise ValueError(f"{file} is not a complete FLURM accounting archive") from error

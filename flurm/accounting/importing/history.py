@@ -88,7 +88,7 @@ def _with_their_jobs(source: Source, cluster: str, name: str) -> Iterator[Row]:
     own, jobs = source.table(f"{cluster}_{name}"), source.table(f"{cluster}_job")
     query = sa.select(own, jobs.c.id_job, jobs.c.time_submit).outerjoin(jobs, jobs.c.job_db_inx == own.c.job_db_inx)
     for row in source.rows(query):
-        source.left[f"rows of {own.name} whose job is gone"] += row["id_job"] is None
+        source.left[f"rows of {own.name} whose job no longer exists"] += row["id_job"] is None
         if row["id_job"] is not None:
             yield row
 
@@ -120,7 +120,7 @@ def _usage(source: Source, registry: Registry, cluster: str, period: str) -> Ite
         if (key := keys.get(row["id"])) and (uid := registry.users[key.user].uid) is not None:
             yield row | {"whose": WCKEY, "id": uid, "part": key.name}
         elif row["id"]:
-            source.left["rows of usage by key, of users whom this host does not know"] += 1
+            source.left["rows of wckey usage for users that are unknown on this host"] += 1
     whole, told = source.table(f"{cluster}_assoc_usage_{period}"), sa.select(sa.literal(0))
     if source.has(name := f"{cluster}_qos_usage_{period}"):  # from 24.11 on; what is older is of no QOS
         by_qos = source.table(name)

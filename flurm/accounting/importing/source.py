@@ -17,7 +17,7 @@ from flurm.accounting.history.database import Database, engine_of
 
 __all__ = ["NOT_IMPORTED", "Source", "is_waiting_at", "is_waiting_for_import", "opened"]
 
-NOT_IMPORTED = "this database holds slurmdbd's accounts: take them over with `flurm import --accounting`"
+NOT_IMPORTED = "this database contains slurmdbd's data: import it with `flurm import --accounting`"
 _ALWAYS_THERE = "acct_coord_table"
 
 
@@ -59,13 +59,13 @@ def opened(url: str) -> Iterator[Source]:
     """Raises Away."""
     engine = engine_of(url)
     if engine.name != "mysql":
-        raise Away("slurmdbd's database is named as mariadb://USER:PASSWORD@HOST/slurm_acct_db")
+        raise Away("specify slurmdbd's database as mariadb://USER:PASSWORD@HOST/slurm_acct_db")
     with _connected(engine) as connection:
         connection.execution_options(isolation_level="REPEATABLE READ")
         connection.exec_driver_sql("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
         source = Source(connection)
         if _ALWAYS_THERE not in source.names:
-            raise Away(f"{engine.url.database} is no database of slurmdbd: it has no {_ALWAYS_THERE}")
+            raise Away(f"{engine.url.database} is not a slurmdbd database: it has no {_ALWAYS_THERE}")
         yield source
 
 

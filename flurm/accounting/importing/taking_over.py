@@ -21,7 +21,7 @@ __all__ = ["Taken", "take_over"]
 
 AT_ONCE = 2000
 _ABOUT_THE_SCHEMA = {"convert_version_table", "table_defs_table"}
-_IN_USE = "flurmdbd has accounts in its database already; an import needs one that has none"
+_IN_USE = "flurmdbd's database already contains accounts; import into an empty database"
 
 
 class Taken(NamedTuple):

@@ -60,7 +60,9 @@ def _coordinators(rows: list[Account], draft: Draft) -> list[User]:
 
 def _update(action: int, row: Account, record: wire.DbAccount, draft: Draft) -> None:
     if record.flags & AccountFlag.USER_COORD:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM has no UsersAreCoords: add each coordinator")
+        raise TurnedDown(
+            Errno.ESLURM_NOT_SUPPORTED, "FLURM does not support UsersAreCoords: add each coordinator explicitly"
+        )
     texts = {"description": record.description, "organization": record.organization}
     unsaid = (None, "") if action == Dbd.DBD_ADD_ACCOUNTS else (None,)
     draft.change(

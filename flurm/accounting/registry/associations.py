@@ -61,7 +61,9 @@ def add(row: Association, record: wire.DbAssocMembers, draft: Draft) -> bool:
         text = f"No parent account '{parent}' on cluster '{row.cluster}'"
         raise TurnedDown(Errno.ESLURM_INVALID_PARENT_ACCOUNT, text)
     if not registry.has(User(row.user) if row.user else Account(row.account)):
-        raise TurnedDown(Errno.ESLURM_INVALID_ACCOUNT, f"'{row.user or row.account}' has not been added")
+        raise TurnedDown(
+            Errno.ESLURM_INVALID_ACCOUNT, f"User or account '{row.user or row.account}' has not been added"
+        )
     row = row.with_(
         id=registry.associations.get(row.key, row).id or draft.next_id(row.cluster),
         parent="" if row.user else parent,
@@ -76,7 +78,9 @@ def add(row: Association, record: wire.DbAssocMembers, draft: Draft) -> bool:
 def update(action: int, row: Association, record: wire.DbAssocMembers, draft: Draft, **more: Any) -> Association:
     """Give it what a record says. Raises TurnedDown."""
     if record.flags & AssocFlag.USER_COORD:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM has no UsersAreCoords: add each coordinator")
+        raise TurnedDown(
+            Errno.ESLURM_NOT_SUPPORTED, "FLURM does not support UsersAreCoords: add each coordinator explicitly"
+        )
     record = limits.absolute(record, row.limits, draft.version)
     unknown_tres.refuse(record, draft.registry)
     qos = _with_qos(row.qos, qos_words(record.qos_list, draft)) if record.qos_list else row.qos
@@ -88,7 +92,8 @@ def update(action: int, row: Association, record: wire.DbAssocMembers, draft: Dr
         has_more_qos = draft.registry.qos_of(after) - draft.registry.qos_of(above[0]) - draft.registry.qos_of(row)
         if has_more_qos or limits.exceed(limits.changed({}, record), (each.limits for each in above)):
             raise TurnedDown(
-                Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT, "A coordinator gives no more than is allowed above"
+                Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT,
+                "A coordinator cannot grant limits or QOS beyond those of the parent association",
             )
     if row.user and record.is_def == 1:
         _make_default(row, draft)
@@ -161,7 +166,11 @@ def modify(request: wire.DbdModifyAssocs, draft: Draft) -> wire.DbdLines:
 def _check_move(row: Association, parent: str, draft: Draft) -> None:
     above = [each.account for each in draft.registry.lineage(draft.registry.association(row.cluster, parent))]
     if not above or row.account in above:
-        why = f"it is '{row.account}', or lies below it" if above else f"it is not on cluster '{row.cluster}'"
+        why = (
+            f"it is '{row.account}' itself or one of its subaccounts"
+            if above
+            else f"the account does not exist on cluster '{row.cluster}'"
+        )
         # Told of an invalid parent, a sacctmgr newer than 22.05 may look the account up, and exits with 0 if it exists.
         exits_with_0 = draft.version > Version.V22_05 and draft.registry.has(Account(parent))
         number = Errno.ESLURM_INVALID_ACCOUNT if exits_with_0 else Errno.ESLURM_INVALID_PARENT_ACCOUNT

@@ -121,7 +121,7 @@ def listed(table: Mapping[str, R], with_deleted: object = False, names: Words = 
 def name_of(given: str | None) -> str:
     """The name for a new row. Raises TurnedDown."""
     if not given or len(given) > LONGEST_NAME or not given.isprintable():
-        raise TurnedDown(Errno.ESLURM_BAD_NAME, f"A name has 1 to {LONGEST_NAME} characters that can be printed")
+        raise TurnedDown(Errno.ESLURM_BAD_NAME, f"A name must have 1 to {LONGEST_NAME} printable characters")
     return lowered(given)
 
 

@@ -89,10 +89,13 @@ def remove(cond: wire.DbQosCond, draft: Draft) -> wire.DbdLines:
     rows = {row.id: row for row in _chosen(cond, draft)}
     if jobs := draft.jobs_in([*rows]):
         first = ", ".join(map(str, jobs[:_JOBS_NAMED])) + (" ..." if jobs[_JOBS_NAMED:] else "")
-        raise TurnedDown(Errno.ESLURM_JOBS_RUNNING_ON_ASSOC, f"Jobs wait or run in the QOS; end them first: {first}")
+        raise TurnedDown(
+            Errno.ESLURM_JOBS_RUNNING_ON_ASSOC,
+            f"The QOS has pending or running jobs; cancel them or let them finish first: {first}",
+        )
     for place in listed(draft.registry.associations):
         if place.limits.get("def_qos_id") in rows:
-            raise TurnedDown(Errno.ESLURM_INVALID_QOS, f"It is the default QOS of {associations.line(place)}")
+            raise TurnedDown(Errno.ESLURM_INVALID_QOS, f"Cannot remove the default QOS of {associations.line(place)}")
         rest = tuple(word for word in place.qos if abs(int(word)) not in rows)
         if rest != place.qos:
             draft.put(place.with_(qos=rest or (("0",) if place.qos[0].isdigit() else ())))

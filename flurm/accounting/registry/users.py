@@ -118,7 +118,9 @@ def _may(name: str, draft: Draft) -> bool:
 
 
 def _no_such_default() -> TurnedDown:
-    return TurnedDown(Errno.ESLURM_INVALID_ACCOUNT, "A user's default has to be one of his accounts or keys")
+    return TurnedDown(
+        Errno.ESLURM_INVALID_ACCOUNT, "The default account or wckey must be one that the user already has"
+    )
 
 
 def _choose_defaults(name: str, record: wire.DbUser, clusters: list[str], draft: Draft) -> bool:
@@ -142,7 +144,7 @@ def modify(request: wire.DbdModifyUsers, draft: Draft) -> wire.DbdLines:
     """DBD_MODIFY_USERS."""
     rows, record, cond = _chosen(request.cond, draft), request.rec, request.cond
     if not (cond.assoc_cond.user_list or cond.admin_level or cond.def_acct_list or cond.def_wckey_list):
-        raise unchanged("Name the users to modify: a cluster alone, or nothing, would mean all")
+        raise unchanged("Specify which users to modify: no condition, or only a cluster, would match all users")
     if draft.level < AdminLevel.OPERATOR and (record.admin_level or record.name):
         raise denied("You can only change your own default account, default wckey nothing else")
     if record.name and len(rows) > 1:
@@ -162,7 +164,7 @@ def modify(request: wire.DbdModifyUsers, draft: Draft) -> wire.DbdLines:
 
 def _check_not_above(row: User, draft: Draft) -> None:
     if row.name == ROOT:
-        raise denied("The user root stays: sacctmgr needs him")
+        raise denied("The user root cannot be removed or renamed, because sacctmgr requires it")
     if row.admin_level > AdminLevel.NONE and draft.level < AdminLevel.ADMINISTRATOR:
         raise denied()
 
@@ -171,7 +173,7 @@ def _rename(row: User, name: str, draft: Draft) -> None:
     """His associations and keys keep their ids, and so their history."""
     _check_not_above(row, draft)
     if draft.registry.has(User(name)):
-        raise TurnedDown(Errno.ESLURM_BAD_NAME, f"There is a user '{name}' already")
+        raise TurnedDown(Errno.ESLURM_BAD_NAME, f"User '{name}' already exists")
     owned: list[Association | WcKey] = [*draft.registry.associations.values(), *draft.registry.wckeys.values()]
     for each in owned:
         if each.user == row.name:

@@ -49,7 +49,10 @@ def add(row: WcKey, draft: Draft, *, is_default: bool) -> bool:
     if draft.level < AdminLevel.OPERATOR:
         raise denied()
     if not (registry.has(Site(row.cluster)) and registry.has(User(row.user))):
-        raise TurnedDown(Errno.ESLURM_INVALID_WCKEY, f"There is no user '{row.user}', or no cluster '{row.cluster}'")
+        raise TurnedDown(
+            Errno.ESLURM_INVALID_WCKEY,
+            f"Cannot add the wckey: user '{row.user}' or cluster '{row.cluster}' does not exist",
+        )
     if is_new := not registry.has(row):
         draft.change(Dbd.DBD_ADD_WCKEYS, row, id=registry.wckeys.get(row.key, row).id or draft.next_id(row.cluster))
     user = registry.users[row.user]

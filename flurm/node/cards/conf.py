@@ -41,7 +41,9 @@ def cards_of(
     named = [card for line in lines if "Name" in line for card in _cards(line)]
     for (_, files), times in Counter((each.name, each.files) for each in named if each.files).items():
         if times > 1:
-            raise ConfigError("it is named twice", file=f"{conf_dir}/{GRES_CONF.file}", key="File", value=files[0])
+            raise ConfigError(
+                "this device file is listed twice", file=f"{conf_dir}/{GRES_CONF.file}", key="File", value=files[0]
+            )
     gpus = sorted((each for each in named if each.name == GPU and each.files), key=_by_file)
     way = _way(lines)
     if way or (not gpus and (any(each.name == GPU for each in wanted) if gres else detects)):
@@ -124,7 +126,7 @@ def _cards(line: Line) -> list[Card]:
     files: list[tuple[str, ...]] = [(each,) for each in listed(line["File"])] if "File" in line else []
     files += [tuple(listed(line["MultipleFiles"]))] if "MultipleFiles" in line else []
     if files and "Count" in line and card.name not in PARTS and card.count != len(files):
-        raise line["Count"].wrong(f"expected {len(files)}, as many as the files")
+        raise line["Count"].wrong(f"expected {len(files)}, the number of device files")
     return [replace(card, files=each, count=max(1, card.count // len(files))) for each in files] or [card]
 
 
@@ -136,12 +138,12 @@ def _card(line: Line) -> Card:
     if (near := line.get("Cores") or line.get("CPUs")) and not (
         cores := parse_tasks(near.value.strip("[]"), 1 << 16) or 0
     ):
-        raise near.wrong("expected numbers of cores such as 0-3,8")
+        raise near.wrong("expected core indexes such as 0-3,8")
     if not re.fullmatch(r"(-?[0-9]{1,4}(,|$))*", text.get("Links", "")):
-        raise line["Links"].wrong("expected a number for each card, -1 for this one")
+        raise line["Links"].wrong("expected a link count for each device, with -1 for the device itself")
     flags = tuple(filter(None, text.get("Flags", "").lower().split(",")))
     if not _FLAGS.issuperset({*flags} - _SHARING.get(text["Name"], set())):
-        raise line["Flags"].wrong(f"expected some of {', '.join(sorted(_FLAGS))}")
+        raise line["Flags"].wrong(f"expected one or more of {', '.join(sorted(_FLAGS))}")
     return Card(text["Name"], text.get("Type", ""), (), count, cores, text.get("Links", ""), flags)
 
 

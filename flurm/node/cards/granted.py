@@ -62,8 +62,8 @@ def sight_of(
             own = {held.own[at]: numbers[at] for at in ([0] if is_astray else places)}
             found[local] |= _variables(held, own, of_all)
             if tasks and (is_astray or wish.startswith("verbose")):
-                why = ", as the binding names none of the step's" if is_astray else ""
-                notices[local] = f"{held.name}-bind: task {local} has {','.join(map(str, own))}{why}"
+                why = ", because the binding matches none of the step's devices" if is_astray else ""
+                notices[local] = f"{held.name}-bind: task {local} is bound to devices {','.join(map(str, own))}{why}"
     stale = (*_STALE, of_all) if any(each.files for each in cards) else (*_COUNTS, of_all)
     return Sight(tuple(found), stale, tuple(sorted(denied)) if equipment.hides else (), tuple(notices))
 
@@ -83,7 +83,9 @@ def _held(cards: Sequence[Card], states: Sequence[Any], node: int) -> list[_Held
         bits = [bits for each in its for bits in each.gres_bit_alloc[node : node + 1] if bits is not None]
         every = [each for each in cards if each.name == name and each.files]
         if bits and bits[0].size != len(every) and bits[0].size != len(every := present(every)):
-            raise CardsDiffer(f"this node has {len(every)} of gres/{name}, and the job is for one with {bits[0].size}")
+            raise CardsDiffer(
+                f"this node has {len(every)} gres/{name} devices, but the job's allocation assumes {bits[0].size}"
+            )
         own = [at for at in range(len(every)) if any(each.mask >> at & 1 for each in bits)]
         if (amount := sum(sum(each.gres_cnt_node_alloc[node : node + 1]) for each in its)) or own:
             found.append(_Held(name, every, own, amount))

@@ -107,14 +107,14 @@ class Line:
                 hub.sendall(message)
                 message = self._unsent.get()
         except OSError as error:
-            self._failed(f"no fence with {self._host}: {error}")
+            self._failed(f"PMIx fence with node {self._host} failed: {error}")
 
     def _receive(self, hub: socket.socket) -> None:
         with hub, contextlib.suppress(OSError):
             for name, _, everything in _messages(hub):
                 self._waiting[name].popleft()(everything)
         if any(self._waiting.copy().values()):
-            self._failed(f"{self._host} has left a fence")
+            self._failed(f"node {self._host} disconnected during a PMIx fence")
 
     def _connect(self) -> socket.socket:
         give_up_s, ports = time.monotonic() + PATIENCE_S, ports_of(self._secret)
@@ -126,7 +126,7 @@ class Line:
                     _expect(hub, _proof(self._secret, b"hub" + ours))
                     return hub.dup()
             time.sleep(0.1)
-        raise TimeoutError(f"nobody of this step at its ports {ports}")
+        raise TimeoutError(f"no PMIx server of this step answers on ports {ports}")
 
 
 def _proof(secret: bytes, about: bytes) -> bytes:
@@ -136,7 +136,7 @@ def _proof(secret: bytes, about: bytes) -> bytes:
 def _expect(peer: socket.socket, proof: bytes) -> None:
     """Hears a peer's proof; from then on he may take his time. Raises OSError."""
     if not hmac.compare_digest(_read(peer, _DIGEST), proof):
-        raise PermissionError("not of this step")
+        raise PermissionError("the PMIx peer does not belong to this step")
     peer.settimeout(None)
     peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -157,4 +157,4 @@ def _read(peer: socket.socket, length: int) -> bytes:
 
 
 def _beside(work: Callable[..., None], *arguments: object) -> None:
-    helper("carries fences of PMIx", lambda: work(*arguments)).start()
+    helper("exchanges PMIx fence data between nodes", lambda: work(*arguments)).start()

@@ -75,7 +75,7 @@ class PmixServer:
             case {"fault": str(text)}:
                 self._give_up(f"mpi/pmix: {text}")
             case _ if not self.is_ready:
-                self._give_up("mpi/pmix: its server has ended")
+                self._give_up("mpi/pmix: the PMIx server exited before it was ready")
         self._is_heard = False
         self._loop.leave(self._channel.fileno())
 

@@ -60,7 +60,7 @@ def check_loads(stack: dict[str, Any]) -> None:
 
 
 def _refusal(why: str) -> ConfigError:
-    return ConfigError(f"expected a required plugin that works ({why})", file="plugstack.conf")
+    return ConfigError(f"a required SPANK plugin failed ({why})", file="plugstack.conf")
 
 
 class Resident:
@@ -100,7 +100,7 @@ class Resident:
         try:
             goes_on = aside.verdict("init", PATIENCE_S)
         except Broken as error:
-            log.error("going on without plugins in slurmd context", reason=str(error))
+            log.error("SPANK plugins failed in the slurmd context; continuing without them", reason=str(error))
         if goes_on:
             self._aside, self._stack, self.hooks = aside, stack, aside.hooks
         else:
@@ -144,14 +144,14 @@ class _Aside:
         while coming.poll(max(0.0, until_s - time.monotonic()) * 1000):
             if not (line := self._answers.readline()):
                 self.end(_KILLED_S)
-                raise Broken(f"a plugin has crashed in {hook}() with status {self._process.returncode}")
+                raise Broken(f"a SPANK plugin has crashed in {hook}() with status {self._process.returncode}")
             told = json.loads(line)
             if "goes_on" in told:
                 self.complaints = "; ".join(told["complaints"])
                 return bool(told["goes_on"])
             self.hooks = told["hooks"]
         self.end(0)
-        raise Broken(f"a plugin has not returned from {hook}() within {patience_s:g} s")
+        raise Broken(f"a SPANK plugin has not returned from {hook}() within {patience_s:g} s")
 
     def end(self, patience_s: float) -> None:
         """What plugins leave in the background lives on, unless they have to be killed."""

@@ -58,8 +58,8 @@ class Interface:
     def __init__(self, context: Context, answer: Callable[[bytes, int, int, int, int], int]) -> None:
         if not os.access(PATH, os.F_OK):
             raise LoadError(
-                "this FLURM has no interface for SPANK plugins: it is built on Linux, where installing finds a C "
-                "compiler (install one, then FLURM anew)"
+                "FLURM was installed without SPANK support, which requires Linux and a C compiler: install a "
+                "compiler, then reinstall FLURM"
             )
         try:
             self._shared = _Shared.in_dll(ctypes.CDLL(PATH, os.RTLD_GLOBAL), "flurm_spank")

@@ -139,7 +139,7 @@ class Stack:
         """Of two options of one name the first counts."""
         name, argument, usage = (os.fsdecode(each or b"") for each in (row.name, row.arginfo, row.usage))
         if not name or len(name) > _LONGEST_OPTION or row.has_arg not in (0, 1, 2):
-            self.complain(f'spank: option "{name}" provided by {plugin.file} cannot be one. Ignoring.')
+            self.complain(f'spank: option "{name}" provided by {plugin.file} is invalid. Ignoring.')
             return False
         if other := next((each for each in self.options if each.name == name), None):
             if other.plugin != plugin.name:

@@ -144,7 +144,10 @@ class StepWithPlugins(StepManager):
     def _failure(self) -> dict[str, Any]:
         """Why the step does not begin. Only a hook that says so has found a fault of the node."""
         if self.ending.has_begun:
-            error, wait_status = "ended before its plugins were ready", int(signal.SIGTERM)
+            error, wait_status = (
+                "the step was terminated before its SPANK plugins were initialized",
+                int(signal.SIGTERM),
+            )
             return {"stage": "spank", "error": error, "wait_status": wait_status, "slurm_rc": 0}
         error = f"SPANK: {self._heard.get('fails') or self._heard.get('calls')} has failed"
         return {"stage": "spank", "error": error, "wait_status": 256, "slurm_rc": self._heard.get("slurm_rc", 0)}
@@ -179,7 +182,7 @@ class StepWithPlugins(StepManager):
         self._hear_speech()
         if "over" not in self._heard:
             code = os.waitstatus_to_exitcode(wait_status)
-            how = f"was killed by signal {-code}" if code < 0 else f"has left with status {code}"
+            how = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"
             text = f"spank: plugin {self._heard.get('plugin')} {how} in or after {self._heard.get('calls')}()"
             print(f"flurm stepd: {self.plan['name']}: {text}", file=sys.stderr, flush=True)
             self._say(f"{task.speaker_of(self.plan)}: error: {text}\n".encode(errors="replace"))

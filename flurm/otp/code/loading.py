@@ -151,7 +151,7 @@ class Loader:
         found = {}
         for name, (_, new) in sources.items():
             if not self._is_ours(name):
-                raise CodeError(f"{name} is in none of the packages {', '.join(self.packages)}")
+                raise CodeError(f"module {name} is not in any of the reloadable packages: {', '.join(self.packages)}")
             old = self.source(name)
             if old is None:
                 compare(name, "", new)  # not loaded yet: it only has to be Python
@@ -167,8 +167,8 @@ class Loader:
             if kind != CLASS or each in private or not _is_data(vars(module).get(each)):
                 continue
             raise NotReplaceable(
-                f"{name}.{each} is a record, message or enum, and values of it exist already: "
-                "this change needs a rolling upgrade"
+                f"{name}.{each} is a record, message or enum that may already have instances: this change needs a "
+                "rolling upgrade"
             )
 
     def _private_records(self, module: ModuleType) -> set[str]:

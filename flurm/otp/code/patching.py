@@ -23,7 +23,7 @@ _CLASS_OWN = frozenset({"__dict__", "__weakref__", "__module__", "__qualname__",
 def patch_function(old: FunctionType, new: FunctionType) -> Undo:
     """Give `old` the code, defaults and documentation of `new`. Raises NotReplaceable for other closures."""
     if old.__code__.co_freevars != new.__code__.co_freevars:
-        raise NotReplaceable(f"{old.__module__}.{old.__qualname__} closes over other variables than before")
+        raise NotReplaceable(f"cannot reload {old.__module__}.{old.__qualname__}: its closure variables have changed")
     before = {part: getattr(old, part) for part in _FUNCTION_PARTS}
     for part in _FUNCTION_PARTS:
         setattr(old, part, getattr(new, part))
@@ -39,9 +39,9 @@ def patch_class(old: type, new: type) -> Undo:
     """Give `old` what `new` defines; its instances stay. Raises NotReplaceable where their layout changes."""
     name = f"{old.__module__}.{old.__qualname__}"
     if old.__bases__ != new.__bases__:
-        raise NotReplaceable(f"{name} has other base classes than before: this change needs a rolling upgrade")
+        raise NotReplaceable(f"the base classes of {name} have changed: this change needs a rolling upgrade")
     if getattr(old, "__slots__", None) != getattr(new, "__slots__", None):
-        raise NotReplaceable(f"{name} has other slots than before: this change needs a rolling upgrade")
+        raise NotReplaceable(f"the __slots__ of {name} have changed: this change needs a rolling upgrade")
     slots = {key for key, value in vars(old).items() if inspect.ismemberdescriptor(value)}
     before = {key: value for key, value in vars(old).items() if key not in _CLASS_OWN | slots}
     after = {key: value for key, value in vars(new).items() if key not in _CLASS_OWN | slots}

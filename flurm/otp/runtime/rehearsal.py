@@ -27,7 +27,7 @@ def rehearse(work: Callable[[], None]) -> str:
         told = telling.read().decode(errors="replace")
     _, status = os.waitpid(copy, 0)
     if os.WIFSIGNALED(status):
-        return f"trying it out did not end within {LIMIT_S} s"
+        return f"the dry run crashed or did not finish within {LIMIT_S} s"
     return told
 
 

@@ -113,7 +113,7 @@ class Scheduler:
 
     def end(self, owner: Any) -> None:
         """End all tasks of `owner` where they stand; only the driver may, between two steps."""
-        assert self.running is None, "a task cannot end its own owner: let the driver do it"
+        assert self.running is None, "a simulated task cannot terminate its own owner; do this from the test driver"
         tasks = self._tasks.pop(owner, {})
         self._ready = [task for task in self._ready if task.owner is not owner]
         self._unwinding = True
@@ -198,7 +198,7 @@ class Scheduler:
                 continue
             if not self._advance(deadline_s):
                 if deadline_s is None:
-                    raise Deadlock("the driver waits for what cannot happen")
+                    raise Deadlock("simulation deadlock: the test driver is waiting, but no task or timer can run")
                 self.now_s = deadline_s
                 return False
         return True
@@ -211,7 +211,7 @@ class Scheduler:
         self.steps += 1
         self.total_steps += 1
         if self.steps > MAX_STEPS:
-            raise Livelock(f"{MAX_STEPS} steps without time passing")
+            raise Livelock(f"simulation livelock: {MAX_STEPS} steps ran without virtual time advancing")
         if self._countdowns:
             self._count_down()
             if not self._ready:
@@ -496,6 +496,6 @@ class Simulation(SystemCore[E]):
     def until(self, condition: Callable[[], Any], timeout_s: float = 60.0) -> Any:
         """Let everybody run until `condition`; returns its value. Raises AssertionError when it does not come true."""
         assert self.scheduler.drive(condition, timeout_s), (
-            f"did not come true within {timeout_s:g} s (seed {self.seed})"
+            f"the condition did not become true within {timeout_s:g} s (seed {self.seed})"
         )
         return condition()

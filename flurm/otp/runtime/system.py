@@ -40,7 +40,7 @@ from flurm.threads import Helpers
 _log = structlog.get_logger(__name__)
 _CRASH = "crash requested"
 _INFINITE_S: Final = float("inf")
-BESIDE = "works beside it"
+BESIDE = "runs background work"
 ORPHAN_S = 5.0  # what a process may take to end after its supervisor was killed
 
 Target = str | Pid
@@ -288,7 +288,7 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         Called by a process, which is itself to be stopped, it returns at once and the stop goes on beside it.
         """
         if self.current() is not None:
-            self.beside(lambda: self.stop(reason, timeout_s), "stops the system")
+            self.beside(lambda: self.stop(reason, timeout_s), "stops the actor system")
             return
         deadline_s = self.monotonic_s() + timeout_s
         for process in [*reversed(self.roots), *reversed(self.processes())]:
@@ -384,7 +384,7 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
             try:
                 observer(RuntimeEvent(kind, process.pid, process.name, reason, supervisor))
             except Exception:
-                _log.exception("observer failed", observer=repr(observer))
+                _log.exception("actor runtime event observer raised an exception", observer=repr(observer))
 
     def tree(self) -> list[dict[str, Any]]:
         """The running trees as nested data, read without sending a message."""
@@ -454,9 +454,12 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
     def _check_caller(self, caller: Process, callee: Process) -> None:
         caller.ensure_alive()
         if callee is caller:
-            raise OtpError(f"{caller} calls itself: it would wait for itself")
+            raise OtpError(f"{caller} calls itself, which would deadlock")
         if caller.starting and callee is caller.parent:
-            raise OtpError(f"{caller} calls its supervisor from init: the supervisor waits for that init")
+            raise OtpError(
+                f"{caller} calls its supervisor from init, which would deadlock because the supervisor is waiting "
+                "for init"
+            )
 
     def _check_load(self, callee: Process, target: Target) -> None:
         waiting = callee.mailbox

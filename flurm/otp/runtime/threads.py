@@ -23,7 +23,7 @@ from flurm.otp.runtime.system import BESIDE, SystemCore
 from flurm.otp.runtime.timers import Timers
 from flurm.threads import Helpers, ProcessThread, by_owner, helper
 
-GHOST = "was killed and still works"
+GHOST = "still runs a callback of a killed process"
 
 
 class _Local(threading.local):

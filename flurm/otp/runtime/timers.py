@@ -51,7 +51,7 @@ class Timers:
                 return ref
             heapq.heappush(self._heap, ref)
             if self._thread is None:
-                thread = helper("sends messages when they are due", self._run, owner=APPLICATION)
+                thread = helper("delivers timer messages", self._run, owner=APPLICATION)
                 thread.start()
                 self._thread = thread
             elif self._heap[0] is ref:

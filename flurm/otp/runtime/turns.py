@@ -30,7 +30,7 @@ LONG_S: Final = 0.01
 IN_A_ROW: Final = 64
 """Turns between two looks at the files."""
 SPARE_IDLE_S: Final = 10.0
-RUNS: Final = "runs processes by turns"
+RUNS: Final = "dispatches messages to processes"
 _FOR_GOOD: Final = -1
 
 Work = Callable[[], object]
@@ -125,7 +125,9 @@ class Turns:
             if self._runner is None:
                 self._runner = _Runner(self._live, self._relieve)
                 self._runner.start()
-                helper("relieves a turn that takes long", self._guard_turns, owner=APPLICATION).start()
+                helper(
+                    "replaces the dispatcher thread when a callback blocks", self._guard_turns, owner=APPLICATION
+                ).start()
 
     def _live(self, me: _Runner) -> None:
         while True:
@@ -155,7 +157,7 @@ class Turns:
             try:
                 work()
             except Exception:
-                _log.exception("a turn failed", work=repr(work))
+                _log.exception("unexpected error in the actor dispatcher", work=repr(work))
             if self._runner is not me:
                 return True
         if self._closed:
@@ -203,7 +205,10 @@ class Turns:
                 self._runner.start()
             except RuntimeError as error:
                 self._runner = runner
-                _log.error("no thread to go on while a turn takes long", reason=str(error))
+                _log.error(
+                    "cannot start a new dispatcher thread; other actors must wait for a slow callback",
+                    reason=str(error),
+                )
 
     def _guard_turns(self) -> None:
         while not self._closed:

@@ -25,6 +25,13 @@ OF_STORAGE = frozenset({"StorageLost", "StorageError", "StorageFull", "LogPoison
 RESTARTED_WITHIN_S = 1.0
 """So long after a process was killed, others may die of its absence while they start."""
 
+BUG_EVENTS = (
+    "unexpected error while applying a command to the cluster state",
+    "unexpected error while sending a request to a node",
+    "Raft log writer crashed",
+)
+"""Log events that always indicate a bug, and therefore fail a simulation."""
+
 
 class Violation(Exception):
     """Something that must hold does not."""
@@ -179,7 +186,7 @@ class Watch:
 
     def logged(self, event: str, facts: dict[str, Any]) -> None:
         """Something was logged as an error."""
-        if event in ("rule failed", "node agent crashed", "log writer crashed"):
+        if event in BUG_EVENTS:
             self.violated(f"{event}: {facts}")
 
     def gave_up(self, controller: Any, why: Any) -> None:

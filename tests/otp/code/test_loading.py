@@ -233,7 +233,7 @@ def test_slots_and_bases_that_change_are_refused(package):
 
 
 def test_a_module_of_another_package_is_refused(package):
-    with pytest.raises(CodeError, match="none of the packages"):
+    with pytest.raises(CodeError, match="not in any of the reloadable packages"):
         package.loader.load({"json": (Path("json.py"), "x = 1")})
 
 

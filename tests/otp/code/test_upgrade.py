@@ -183,7 +183,7 @@ def test_an_environment_has_what_newer_code_adds_by_the_default_and_a_release_wi
     world.system.start_child("sup", Child("cook", f"{world.name}.kitchen:Cook"))
     asked = KITCHEN.replace("self.system.env.dish", "(self.system.env.dish, self.system.env.price)")
     without = asked.replace("dish: str", "dish: str\n    price: int")
-    with pytest.raises(UpgradeFailed, match=r"Kitchen has no price in this system.*rolling upgrade"):
+    with pytest.raises(UpgradeFailed, match=r"Kitchen lacks price.*rolling upgrade"):
         world.upgrader.upgrade(world.release("2", kitchen=without))
     assert world.call("cook") == "soup"
     world.upgrader.upgrade(world.release("3", kitchen=asked.replace("dish: str", "dish: str\n    price: int = 7")))
@@ -278,7 +278,7 @@ def test_a_process_that_does_not_stand_still_in_time_stops_the_upgrade(world):
     where = world.release("2", counter=COUNTER_2)
     step = Instruction("update", f"{world.name}.counter", timeout_s=0.2)
     (where / "relup.toml").write_text(relup_text(Relup("1", "2", (step,))))
-    with pytest.raises(UpgradeFailed, match=r"a did not stand still within 0.2 s"):
+    with pytest.raises(UpgradeFailed, match=r"a could not be suspended for the upgrade within 0.2 s"):
         world.upgrader.upgrade(where)
     assert world.call("b") == 1
     gate.set()
@@ -300,7 +300,7 @@ def test_two_upgrades_at_once_are_refused(world):
     first.start()
     while not world.upgrader._busy.locked():
         threading.Event().wait(0.001)
-    with pytest.raises(UpgradeFailed, match="another upgrade is under way"):
+    with pytest.raises(UpgradeFailed, match="another upgrade is in progress"):
         world.upgrader.upgrade(world.release("3", counter=COUNTER_2))
     gate.set()
     first.join(10)
@@ -343,7 +343,7 @@ def test_one_module_is_loaded_anew_from_its_file(world):
     (world.installed / world.name / "counter.py").write_text(COUNTER_2)
     world.upgrader.reload(f"{world.name}.counter")
     assert world.call("a", "count") == ("count", 1, 10)
-    with pytest.raises(UpgradeFailed, match="no loaded module"):
+    with pytest.raises(UpgradeFailed, match="not a loaded module"):
         world.upgrader.reload(f"{world.name}.nothing")
 
 
@@ -352,7 +352,7 @@ def test_only_what_was_upgraded_can_be_rolled_back(world):
         world.upgrader.rollback()
     where = world.release("2", counter=COUNTER_2)
     world.upgrader.upgrade(where)
-    with pytest.raises(UpgradeFailed, match="runs already"):
+    with pytest.raises(UpgradeFailed, match="is already running"):
         world.upgrader.upgrade(where)
 
 
@@ -360,10 +360,10 @@ def test_a_release_that_is_not_whole_is_refused_with_the_place(world, tmp_path):
     where = world.release("2", counter=COUNTER_2)
     counter = where / world.name / "counter.py"
     counter.write_text(COUNTER_2 + "# changed\n")
-    with pytest.raises(UpgradeFailed, match=r"is not what release\.toml was made of"):
+    with pytest.raises(UpgradeFailed, match=r"has changed since release\.toml was created"):
         world.upgrader.upgrade(where)
     counter.unlink()
-    with pytest.raises(UpgradeFailed, match="is not there"):
+    with pytest.raises(UpgradeFailed, match="does not exist"):
         world.upgrader.upgrade(where)
     (where / "release.toml").write_text("version = 3\n")
     with pytest.raises(UpgradeFailed, match=r"release\.toml"):
@@ -431,7 +431,7 @@ def test_a_code_change_that_goes_back_has_a_deadline_too(world):
         held(each, load, *how)
 
     world.upgrader._turn_over = hurried
-    with pytest.raises(UpgradeFailed, match="did not end"):
+    with pytest.raises(UpgradeFailed, match="timed out"):
         world.upgrader.rollback()
     gate.set()
     assert world.upgrader.current.version == "2"

@@ -411,11 +411,11 @@ def undefined(world, how, what):
 
 
 def test_undef_handle_call(world):
-    undefined(world, "call", "takes no call")
+    undefined(world, "call", "does not implement handle_call")
 
 
 def test_undef_handle_cast(world):
-    undefined(world, "cast", "takes no cast")
+    undefined(world, "cast", "does not implement handle_cast")
 
 
 def test_undef_handle_info(world):
@@ -431,7 +431,7 @@ def test_undef_handle_continue(world):
             return Ok(None, continue_="on")
 
     pid = world.system.spawn(Continues)
-    assert "takes no continue" in str(world.ended(pid))
+    assert "does not implement handle_continue" in str(world.ended(pid))
 
 
 def test_undef_code_change(world):
@@ -475,7 +475,7 @@ def test_a_call_to_an_overloaded_server_is_refused_at_the_door(world):
     for number in range(11):
         world.system.cast(pid, number)
     world.until(lambda: world.system.find(pid).mailbox == 11)
-    with pytest.raises(Overloaded, match="11 messages wait"):
+    with pytest.raises(Overloaded, match="11 messages are waiting"):
         world.system.call(pid, "one more")
     asker = world.probe()
     asker.run(lambda probe: probe.send_request(pid, "one more", "tag"))
