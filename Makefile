@@ -6,6 +6,7 @@ READY := $(VENV)/.ready
 RUNS := $(VENV)/.runs
 PROGRAMS := $(VENV)/programs/.ready
 GENERATOR := $(VENV)/generator/.ready
+DOCS := $(VENV)/docs/.ready
 NATIVE := $(VENV)/.native
 SECONDS ?= 60
 MODEL ?= default
@@ -16,10 +17,10 @@ JOBS ?= 2
 WORKERS ?= 4
 TOGETHER = -n $(WORKERS) --dist loadscope
 SOURCES := flurm protocol actors supervisors
-CHECKED := $(SOURCES) tests bench specs $(wildcard *.py)
+CHECKED := $(SOURCES) tests bench specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover run native compiled test thorough goldens lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
+.PHONY: help demo demo-failover run native compiled test thorough goldens docs reference lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -74,6 +75,17 @@ thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(f
 goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)
 	@$(PY) -m tests.thorough '$(PART)' -m goldens $(TOGETHER)
 
+$(DOCS): docs/tools/requirements.txt | $(RUNS)
+	$(PY) -m venv $(@D)
+	$(@D)/bin/pip install -q -r $<
+	@touch $@
+
+docs: $(DOCS) ## build the manual as a searchable site in build/docs/site (OFFLINE=1 for reading without internet access; needs npm)
+	@$(<D)/bin/python -m docs.tools.build_site $(if $(OFFLINE),--offline)
+
+reference: $(READY) ## regenerate the pages in docs/reference from the code
+	$(PY) -m docs.tools.reference
+
 lint: $(READY) ## check formatting, style, types, import layers and known vulnerabilities in dependencies
 	$(VENV)/bin/ruff format --check $(CHECKED)
 	$(VENV)/bin/ruff check $(CHECKED)
@@ -127,4 +139,4 @@ tla: $(READY) ## model-check the TLA+ specifications and check simulation traces
 	$(PY) -m specs --all --model $(MODEL)
 
 clean: ## remove the virtual environment, caches and build output
-	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis dist protocol/native/*.so flurm/node/_starter flurm/node/spank/*.so
+	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis build/docs dist protocol/native/*.so flurm/node/_starter flurm/node/spank/*.so

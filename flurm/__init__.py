@@ -1,13 +1,12 @@
-"""FLURM: a workload manager that Slurm's own programs take for Slurm.
+"""Submit jobs and run Python functions on a FLURM or Slurm cluster.
 
+The functions of this package use the default cluster, which is the one that `flurm squeue` would contact. Any call that
+contacts a cluster can raise `flurm.Unreachable` or `flurm.Refused`.
+
+Example:
     job = flurm.submit("python train.py", cpus=4, mem="8G", gpus=1)
     job.wait()
     print(job.output())
-
-    flurm.map(function, values)
-
-`flurm.aio` has the same for asyncio, `flurm.testing` a cluster to throw away. Each name is imported when it is first
-used: daemons and commands pass through here too.
 """
 
 __version__ = "0.2.0.dev0"
@@ -25,6 +24,7 @@ else:
     ]  # fmt: skip
     _NAMES = (*__all__, "map")  # `from flurm import *` leaves Python's own
 
+    # Names are imported on first use, because every command and daemon imports this package too.
     def __getattr__(name: str) -> object:
         from importlib import import_module
 

@@ -1,9 +1,13 @@
-"""`flurm.submit` and its kin for asyncio: the same names and arguments, awaited.
+"""The asyncio version of the `flurm` API.
 
+The functions `submit`, `jobs`, `nodes`, `cancel` and `map` are coroutines that take the same arguments as those in
+`flurm`. The function `job` is not a coroutine. Cancelling a `submit` call before it returns also cancels its job.
+
+Each request to the cluster runs in a thread, but waiting for a job does not occupy a thread between requests.
+
+Example:
     job = await flurm.aio.submit("python train.py", cpus=4)
     await job.wait()
-
-A request takes a thread while it lasts; waiting for a job takes none.
 """
 
 from __future__ import annotations
@@ -70,7 +74,13 @@ def _come_what_may(work: Callable[[], None]) -> Awaitable[None]:
 
 
 class Job:
-    """As `flurm.Job`, which `blocking` is. To cancel who waits for it leaves the job alone."""
+    """The asyncio version of `flurm.Job`. Use `await job.info()` to read the state and exit code.
+
+    Attributes:
+        id: The job ID. For an array task, this is the ID of the array.
+        task_id: The array index, or `None` if the handle does not refer to a single array task.
+        blocking: The synchronous `flurm.Job` for the same job.
+    """
 
     def __init__(self, blocking: api.Job) -> None:
         self.blocking, self.id, self.task_id = blocking, blocking.id, blocking.task_id
@@ -95,22 +105,56 @@ class Job:
     signal = _awaited(api.Job.signal)
 
     def task(self, task_id: int) -> Job:
-        """One task of an array."""
+        """Select one task of a job array.
+
+        Args:
+            task_id: The task's array index.
+
+        Returns:
+            A `Job` that refers to that task.
+        """
         return Job(self.blocking.task(task_id))
 
     async def tasks(self) -> list[Job]:
-        """The tasks of an array in their order; of another job, itself."""
+        """List the tasks of a job array.
+
+        Returns:
+            One `Job` per task, in index order. For a job that is not an array, the list contains only that job.
+        """
         return [Job(each) for each in await asyncio.to_thread(self.blocking.tasks)]
 
     async def wait(self, timeout: float | None = None, *, check: bool = False) -> int:
-        """As `flurm.Job.wait`."""
+        """Wait until the job ends. Cancelling this coroutine does not cancel the job.
+
+        Args:
+            timeout: The maximum number of seconds to wait, or `None` for no limit.
+            check: Whether to raise an exception if the job does not succeed.
+
+        Returns:
+            The job's exit code. For an array, this is the highest exit code of its tasks.
+
+        Raises:
+            TimeoutError: The timeout expired. The job is not cancelled.
+            JobFailed: `check` is set and the exit code is not 0.
+        """
         waiting = Waiting(self.blocking, timeout, check)
         while (exit_code := await asyncio.to_thread(waiting.look)) is None:
             await asyncio.sleep(waiting.pause_s())
         return exit_code
 
     async def follow(self, stream: Stream = "stdout") -> AsyncIterator[str]:
-        """As `flurm.Job.follow`, for `async for`."""
+        """Stream the job's output until the job ends.
+
+        Args:
+            stream: `"stdout"` or `"stderr"`. Standard error is part of `"stdout"` unless the job has an `error` file.
+
+        Yields:
+            Each line of output, including its newline.
+
+        Example:
+            async for line in job.follow():
+                print(line, end="")
+        """
         lines = Lines(self.blocking, stream)
         for pause_s in pauses():
             news = lines.news()
@@ -123,7 +167,14 @@ class Job:
 
 
 class Cluster:
-    """As `flurm.Cluster`, which `blocking` is."""
+    """The asyncio version of `flurm.Cluster`.
+
+    Args:
+        config: The path of the cluster's flurm.toml or slurm.conf, or `None` for the default cluster.
+
+    Attributes:
+        blocking: The synchronous `flurm.Cluster` for the same cluster.
+    """
 
     def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
         self.blocking = api.Cluster(config)
@@ -134,7 +185,17 @@ class Cluster:
     cancel = _awaited(api.Cluster.cancel)
 
     def job(self, named: Named) -> Job:
-        """The job of this number, or the task `"12_3"`. The cluster is not asked yet."""
+        """Return a handle for an existing job, without checking that the job exists.
+
+        Args:
+            named: A job ID such as `12`, an array task such as `"12_3"`, a `Job` or a `JobInfo`.
+
+        Returns:
+            A `Job` that refers to that job.
+
+        Raises:
+            ValueError: The value is not a valid job ID.
+        """
         return Job(self.blocking.job(named))
 
     async def map(
@@ -146,8 +207,15 @@ class Cluster:
         chunksize: int | None = 1,
         **options: Any,
     ) -> list[_T]:
-        """As `flurm.map`. To cancel it cancels the calls and their jobs."""
-        loop, thread = asyncio.get_running_loop(), pool("waits for a map", 1)
+        """Call a function on the cluster for each input value, in parallel, and wait for the results.
+
+        The arguments, result and exceptions are those of `flurm.map`. Cancelling this coroutine cancels the remote
+        calls and their worker jobs.
+
+        Example:
+            assert await flurm.aio.map(abs, [-1, -2]) == [1, 2]
+        """
+        loop, thread = asyncio.get_running_loop(), pool("waits for flurm.aio.map results", 1)
         making = thread.submit(api.Executor, cluster=self.blocking, **options)
         try:
             executor = await asyncio.shield(asyncio.wrap_future(making))

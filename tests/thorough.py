@@ -95,7 +95,7 @@ PARTS = {
     "controller": Part(
         "controller startup, shutdown, admin commands and console; benchmark smoke tests",
         4,
-        "application console bench test_thorough.py test_contributing.py",
+        "application console bench test_thorough.py test_contributing.py test_docs.py",
     ),
     "first": Part(
         "installation on minimal systems, flurm doctor, macOS fallbacks, messages, the manual and completion",

@@ -1,4 +1,4 @@
-"""What `import flurm` offers; docs/python.md is the manual.
+"""The public API that `import flurm` exposes. See docs/user-guide/python.md.
 
     cluster      submit, jobs, nodes, cancel, map; `connecting` finds whom to ask
     handle       one job: waiting, output

@@ -70,7 +70,7 @@ class Call:
                 outcome.add_note(f"\nRaised {where}:\n{told}")
             self.future.set_exception(outcome)
         else:
-            self.future.set_exception(Error(f"{where} the call has raised:\n{told}"))
+            self.future.set_exception(Error(f"the function call {where} raised an exception:\n{told}"))
 
 
 class Backlog:

@@ -1,4 +1,4 @@
-"""A cluster as Python sees it. `flurm.submit` and its kin are the methods of the nearest one."""
+"""The `Cluster` class. `flurm.submit` and the other top-level functions are methods of the default cluster."""
 
 from __future__ import annotations
 
@@ -28,9 +28,17 @@ _T = TypeVar("_T")
 
 
 class Cluster:
-    """The cluster of a flurm.toml or a slurm.conf; without one, whichever `flurm squeue` would ask at that time.
+    """A thread-safe client for one FLURM or Slurm cluster.
 
-    It may be used by several threads. Its methods raise Unreachable and Refused.
+    The methods `submit`, `job`, `jobs`, `nodes`, `cancel` and `map` work like the `flurm` functions of the same names.
+
+    Args:
+        config: The path of the cluster's flurm.toml or slurm.conf. By default, each call uses the cluster that
+            `flurm squeue` would contact at that time.
+
+    Example:
+        cluster = flurm.Cluster("/etc/slurm/slurm.conf")
+        cluster.submit("hostname").wait()
     """
 
     def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
@@ -51,10 +59,40 @@ class Cluster:
         after: Named | Iterable[Named] | None = None,
         **options: Value,
     ) -> Job:
-        """Submit a line for the shell, a program with its arguments, or a script (its text or its path).
+        """Submit a batch job and return without waiting for it to start.
 
-        `cpus` are those of each task; `mem` is MiB, or as in "8G". `env` adds to this program's variables. It starts
-        `after` these jobs have completed. Further options are sbatch's: `time="2:00:00"`, `array=range(10)`.
+        Keyword arguments override `SBATCH_*` environment variables, which override the script's `#SBATCH` lines
+        (unless the script uses a different memory option). An argument of `None` is ignored. Messages from the
+        cluster's job submit plugins go to the `flurm` logger.
+
+        Args:
+            command: A command line for `/bin/sh`, a list of a program and its arguments, or a batch script. Pass a
+                script as a `Path`, or as a string that starts with `#!`.
+            cpus: The number of CPUs per task.
+            mem: The memory per node, as a number of MiB or a string such as `"8G"`. `mem_mb` is an alias.
+            gpus: The number of GPUs, or a type and number such as `"a100:2"`.
+            name: The job name.
+            env: Environment variables to add to those of the calling process. If the caller is itself a job, the
+                variables that describe its size, such as `SLURM_NTASKS`, are not inherited.
+            after: One or more jobs of this cluster that must succeed before the new job starts. The new job is
+                cancelled if one of them fails. An unknown job is ignored with a warning.
+            **options: Long options of `sbatch`, with `_` in place of `-`, such as `partition="long"`, `hold=True` or
+                `array=range(10)`. An integer `time` is in minutes. `time`, `begin` and `deadline` accept a
+                `timedelta`, and the last two also accept a `datetime`. A leading `~` in a path is expanded.
+
+        Returns:
+            The submitted `Job`.
+
+        Raises:
+            TypeError: An option is unknown or has the wrong type.
+            ValueError: An option or the script is invalid.
+            OSError: The script file cannot be read.
+            Refused: The cluster rejected the job.
+            JobFailed: A job in `after` failed more than `MinJobAge` ago.
+
+        Example:
+            train = flurm.submit(["python", "train.py"], gpus=1, time="2:00:00")
+            flurm.submit("python report.py", after=train)
         """
         check_env(env)
         controller = connected(self.config)
@@ -63,7 +101,20 @@ class Cluster:
         return submitted(job, controller, busy.PATIENCE_S)
 
     def job(self, named: Named) -> Job:
-        """The job of this number, or the task `"12_3"`. The cluster is not asked yet."""
+        """Return a handle for an existing job, without checking that the job exists.
+
+        Args:
+            named: A job ID such as `12`, an array task such as `"12_3"`, a `Job` or a `JobInfo`.
+
+        Returns:
+            A `Job` that refers to that job.
+
+        Raises:
+            ValueError: The value is not a valid job ID.
+
+        Example:
+            print(flurm.job("12_3").state)
+        """
         if isinstance(held := getattr(named, "blocking", named), Job):
             return held
         return Job(connected(self.config), *number_of(named))
@@ -76,7 +127,24 @@ class Cluster:
         name: str | Iterable[str] | None = None,
         partition: str | Iterable[str] | None = None,
     ) -> list[JobInfo]:
-        """Everybody's jobs that are not over, by number; with `state`, those in such a state, "all" for any."""
+        """List jobs. By default, the list contains the unfinished jobs of all users.
+
+        Args:
+            user: List only the jobs of this user name or UID.
+            state: List only jobs in this state or these states. `"all"` includes jobs that ended recently.
+            name: List only jobs with this name or one of these names.
+            partition: List only jobs in this partition or these partitions.
+
+        Returns:
+            One `JobInfo` for each job or array task, sorted by job ID.
+
+        Raises:
+            ValueError: The user or state is unknown.
+
+        Example:
+            for info in flurm.jobs(state="pending"):
+                print(info.id, info.reason)
+        """
         is_wanted, uid = _in_state(state), None if user is None else _uid(user)
         names = None if name is None else {name} if isinstance(name, str) else set(_words("name", name))
         partitions = None if partition is None else set(_words("partition", partition))
@@ -93,13 +161,30 @@ class Cluster:
         return sorted(found, key=lambda info: (info.id, info.task_id or 0))
 
     def nodes(self) -> list[NodeInfo]:
-        """Its nodes."""
+        """List the cluster's compute nodes.
+
+        Returns:
+            One `NodeInfo` for each node.
+
+        Example:
+            total_gpus = sum(node.gpus for node in flurm.nodes())
+        """
         controller = connected(self.config)
         with asking(controller):
             return [node_info(node) for node in load_nodes(controller, ShowFlag.ALL | ShowFlag.DETAIL)]
 
     def cancel(self, *named: Named | Iterable[Named]) -> None:
-        """End jobs. Where one cannot be, the others still are, and then the first such error is raised."""
+        """Cancel jobs. Jobs that have already ended are ignored.
+
+        Args:
+            *named: Job IDs, `Job` or `JobInfo` objects, or lists of them.
+
+        Raises:
+            Refused: A job could not be cancelled. The other jobs are still cancelled, and the first error is raised.
+
+        Example:
+            flurm.cancel(flurm.jobs(name="sweep"))
+        """
         failures = []
         for job in [self.job(each) for some in named for each in several(some)]:
             try:
@@ -120,9 +205,27 @@ class Cluster:
         chunksize: int | None = 1,
         **options: Any,
     ) -> list[_T]:
-        """The results of calling a function on the cluster with each of the values, in their order.
+        """Call a function on the cluster for each input value, in parallel, and wait for the results.
 
-        Options are those of `Executor`. What the first call to fail has raised is raised here, and the rest given up.
+        If a call raises an exception, `map` cancels the remaining calls and raises that exception, with the remote
+        traceback attached as a note.
+
+        Args:
+            function: The function to call.
+            *iterables: One iterable of values for each argument of the function, as for the built-in `map`.
+            timeout: The maximum number of seconds to wait for all results, or `None` for no limit.
+            chunksize: The number of calls to send to a worker at a time.
+            **options: Arguments for `flurm.Executor`, such as `max_workers` or `cpus`.
+
+        Returns:
+            A list of the results, in the order of the input values.
+
+        Raises:
+            TimeoutError: The timeout expired. The remaining calls are cancelled.
+            WorkerLost: A call's worker died on every attempt, or no workers remain.
+
+        Example:
+            assert flurm.map(pow, [2, 3], [4, 2], max_workers=2) == [16, 9]
         """
         executor = Executor(cluster=self, **options)
         try:
@@ -138,15 +241,15 @@ def _uid(user: str | int) -> int:
     try:
         return pwd.getpwnam(user).pw_uid if isinstance(user, str) else whole("user", user, 0)
     except TypeError:
-        raise TypeError(f"user={user!r}: expected the name or the number of one user") from None
+        raise TypeError(f"user={user!r}: expected a single user name or UID") from None
     except KeyError:
-        raise ValueError(f"there is no user {user!r}") from None
+        raise ValueError(f"unknown user {user!r}") from None
 
 
 def _words(keyword: str, some: str | Iterable[str]) -> list[str]:
     words = some.split(",") if isinstance(some, str) else list(several(some))
     if not all(isinstance(word, str) for word in words):
-        raise TypeError(f"{keyword}={some!r}: expected a text or a list of texts")
+        raise TypeError(f"{keyword}={some!r}: expected a string or a list of strings")
     return words
 
 
@@ -159,6 +262,6 @@ def _in_state(state: str | Iterable[str] | None) -> Callable[[wire.JobInfo], boo
     wanted = set()
     for word in words:
         if (number := states.job_state_named(word)) is None:
-            raise ValueError(f"no state is called {word!r}; there are {states.JOB_STATE_WORDS.replace(',', ', ')}")
+            raise ValueError(f"unknown job state {word!r}; use one of {states.JOB_STATE_WORDS.replace(',', ', ')}")
         wanted.add(states.job_state(number))
     return lambda job: states.job_state(job.job_state) in wanted

@@ -55,7 +55,7 @@ class Connection(AnyRelease):
     ) -> _R:
         """Texts stay as they are, also where the program has a terminal."""
         if not isinstance(body := self.ask(msg_type, record, version=version), expected):
-            raise Error(f"the controller has answered {msg_type.name} with something else")
+            raise Error(f"the controller sent an unexpected type of reply to {msg_type.name}")
         return body
 
 
@@ -89,8 +89,8 @@ class Whence(NamedTuple):
                 continue
             if self._is(found := Whence.of(connection)):
                 return connection
-            whys.append(f"{f'that of {file}' if file else 'the nearest one'} is {found}")
-        raise Unreachable(f"the job is of cluster {self}, which is not found here: {'; '.join(whys)}")
+            whys.append(f"{f'the cluster in {file}' if file else 'the default cluster'} is {found}")
+        raise Unreachable(f"cannot unpickle the job because its cluster {self} was not found: {'; '.join(whys)}")
 
     def _is(self, other: Whence) -> bool:
         """Addresses do not tell: a host may have several names."""
@@ -98,7 +98,7 @@ class Whence(NamedTuple):
         return self.name == other.name and bool(self.ports & other.ports) and len(machines) < 2
 
     def __str__(self) -> str:
-        return f"{self.name} (port {min(self.ports)}{f' of {self.machine}' if self.machine else ''})"
+        return f"{self.name} (port {min(self.ports)}{f' on {self.machine}' if self.machine else ''})"
 
 
 def _naming(file: Path, config: Config) -> dict[str, str]:

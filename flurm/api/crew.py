@@ -90,7 +90,7 @@ class Crew:
 
     def start(self, is_held: Callable[[], bool], at_end: Callable[[], None]) -> None:
         """Begin; calls may come while it `is_held`. The program does not end before the foreman has."""
-        name = name_of("leads workers")
+        name = name_of("manages worker jobs")
         self._foreman = threading.Thread(target=self._lead, args=(is_held, at_end), name=name, daemon=False)
         self._foreman.start()
 
@@ -173,9 +173,9 @@ class Crew:
         if call.losses <= self._retries or self.backlog.is_given_up:
             self.backlog.put_back(call)
             return
-        how_often = "" if call.losses == 1 else f" {call.losses} times, last"
+        how_often = "" if call.losses == 1 else f" {call.losses} times, most recently"
         said = last_words(hired.job) if hired.job else ""
-        call.future.set_exception(WorkerLost(f"the call's worker has died{how_often} in job {hired.job}{said}"))
+        call.future.set_exception(WorkerLost(f"the worker running this call died{how_often} in job {hired.job}{said}"))
         self.backlog.finished()
 
     def _lead(self, is_held: Callable[[], bool], at_end: Callable[[], None]) -> None:
@@ -187,7 +187,7 @@ class Crew:
                 if not threading.main_thread().is_alive():
                     self.backlog.close(RuntimeError("cannot schedule new futures after interpreter shutdown"))
                 if not is_held():
-                    self.backlog.close(RuntimeError("the executor is gone"))
+                    self.backlog.close(RuntimeError("the executor was garbage-collected"))
                 if self._dismiss() or time.monotonic() >= next_look_s:
                     self._round()
                     next_look_s = time.monotonic() + next(pauses)
@@ -242,7 +242,7 @@ class Crew:
 
     def _go_on_unseen(self, why: Refused) -> None:
         """The cluster tells no more of the jobs, as when a token has expired. Workers that there are do not need it."""
-        self._tell(str(why.number), f"the jobs of workers cannot be asked for: {why}")
+        self._tell(str(why.number), f"cannot query the state of the executor's worker jobs: {why}")
         for number, hired in list(self._hired.items()):
             if hired.dismissed_s is not None and not hired.lines:
                 self._send_away(self._hired.pop(number), at_once=True)
@@ -288,7 +288,7 @@ class Crew:
                 with contextlib.suppress(Refused):
                     hired.job.cancel()
             elif info.reason and _FOR_GOOD.match(info.reason):
-                text = f"job {hired.job} for workers cannot start as the cluster is set up: {info.reason}"
+                text = f"worker job {hired.job} cannot start with the cluster's current configuration: {info.reason}"
                 self._tell(info.reason, text)
 
     def _is_to_be_cancelled(self, hired: _Hired, dismissed_s: float, info: JobInfo) -> bool:
@@ -302,10 +302,10 @@ class Crew:
         if was_dismissed:
             return
         if info is not None and info.state == "CANCELLED":
-            self._do_without(hired, WorkerLost(f"job {job}, which had workers, was cancelled"))
+            self._do_without(hired, WorkerLost(f"the executor's worker job {job} was cancelled"))
         elif not hired.has_worked and not (info and info.state in ("PREEMPTED", "NODE_FAIL")):
-            how = "has ended" if info is None else f"is {info.state}"
-            self._do_without(hired, WorkerLost(f"job {job} {how}, and had no worker yet{last_words(job)}"))
+            how = "ended" if info is None else f"ended as {info.state}"
+            self._do_without(hired, WorkerLost(f"job {job} {how} before its worker connected{last_words(job)}"))
 
     def _do_without(self, hired: _Hired, why: Error) -> None:
         """No job comes in its place, also where the executor may have more than its calls have needed."""
@@ -320,7 +320,7 @@ class Crew:
             self._break(why)
 
     def _break(self, why: Exception) -> None:
-        self.backlog.close(BrokenExecutor(f"this executor has no workers any more: {why}"))
+        self.backlog.close(BrokenExecutor(f"this executor has no workers left: {why}"))
         self.backlog.give_up(why)
 
 

@@ -47,7 +47,7 @@ class Door:
         else:
             ways = [own_address(each) for each in (*nodes[:1], *nodes[-1:], controller.addresses[0][0])]
             self.hosts = sorted(dict.fromkeys([*filter(None, ways), socket.gethostname()]), key=is_loopback)
-        helper("waits for workers", self._accept).start()
+        helper("accepts worker connections", self._accept).start()
 
     def close(self) -> None:
         """Let nobody else in."""
@@ -59,7 +59,7 @@ class Door:
     def _accept(self) -> None:
         while self._places.acquire() and self._is_open:
             try:
-                helper("serves a worker", partial(self._one, self._listener.accept()[0])).start()
+                helper("sends calls to a worker", partial(self._one, self._listener.accept()[0])).start()
             except (OSError, RuntimeError):  # no descriptor or no thread until somebody has left
                 self._places.release()
                 time.sleep(0.1 * self._is_open)

@@ -28,7 +28,7 @@ def check_forgotten(earlier: Iterable[Named], controller: Controller) -> list[Jo
         if (info := _remembered(job)) is None:
             unknown.append(job)
         elif info.exit_code:
-            raise JobFailed(f"job {info} ({info.name}) is {info.state}: nothing starts after it", info)
+            raise JobFailed(f"dependency job {info} ({info.name}) is {info.state}, so the new job cannot run", info)
     return unknown
 
 

@@ -1,4 +1,4 @@
-"""What Python programs catch. An argument that makes no sense is a TypeError or a ValueError, as everywhere."""
+"""Exceptions of the public API."""
 
 from __future__ import annotations
 
@@ -15,15 +15,19 @@ __all__ = ["Error", "JobFailed", "NoSuchJob", "Refused", "Unreachable", "WorkerL
 
 
 class Error(Exception):
-    """Whatever goes wrong with a cluster."""
+    """The base class of FLURM's exceptions. Invalid arguments raise `TypeError` or `ValueError` instead."""
 
 
 class Unreachable(Error):
-    """There is no cluster here, no credential for it, or none of its controllers serves just now."""
+    """No cluster was found, no credential for it is available, or none of its controllers is serving requests."""
 
 
 class Refused(Error):
-    """The cluster says no; `number` is Slurm's for the reason."""
+    """The cluster rejected the request.
+
+    Attributes:
+        number: Slurm's error number for the cause.
+    """
 
     def __init__(self, text: str, number: int = 0) -> None:
         super().__init__(text)
@@ -31,11 +35,15 @@ class Refused(Error):
 
 
 class NoSuchJob(Refused):
-    """Neither the controller nor the history knows the job, or shows it to this user."""
+    """The job is unknown to the controller and to accounting, or is hidden from this user. A subclass of `Refused`."""
 
 
 class JobFailed(Error):
-    """A job has not completed; `info` is how it has ended."""
+    """A job ended unsuccessfully. Raised by `Job.wait(check=True)` and by `submit(after=...)`.
+
+    Attributes:
+        info: The `JobInfo` of the failed job.
+    """
 
     def __init__(self, text: str, info: JobInfo) -> None:
         super().__init__(text)
@@ -46,7 +54,7 @@ class JobFailed(Error):
 
 
 class WorkerLost(Error):
-    """A call has no result: its workers died of it, or there are none any more."""
+    """A remote function call has no result, because its worker died on every attempt or no workers remain."""
 
 
 @contextmanager
@@ -60,7 +68,7 @@ def asking(controller: Controller, job: object = None) -> Iterator[None]:
             more = f"; {error.message}" if error.message else ""
             raise Unreachable(f"cluster {controller.cluster} at {where}: {error}{more}") from None
         if error.number == Errno.ESLURM_INVALID_JOB_ID and job is not None:
-            text = f"cluster {controller.cluster} knows no job {job}, or no longer"
+            text = f"job {job} was not found in cluster {controller.cluster}; the ID is wrong or the job was purged"
             raise NoSuchJob(text, error.number) from None
         said = [*([] if job is None else [f"job {job}"]), str(error), *(error.message or "").splitlines()]
         raise Refused(": ".join(said), error.number) from None

@@ -54,12 +54,38 @@ class AnyCluster(Protocol):
 
 
 class Executor(concurrent.futures.Executor):
-    """Calls functions in workers on a cluster, each of which makes one call after another.
+    """A `concurrent.futures.Executor` that runs Python functions in worker processes on a cluster.
 
-    A worker is a job of its own, submitted while calls wait, with `options` as `submit` takes them; there are at most
-    `max_workers`, by default what the cluster has CPUs for, up to 64. With `ntasks` or `nodes` there is one job, and
-    each of its tasks is a worker. A call whose worker dies is made again, `retries` times. `python` is the interpreter
-    on the nodes, `address` the name by which they reach this host.
+    The executor submits worker jobs while calls are queued, and each worker runs one call at a time. A worker job ends
+    after 10 idle seconds, or when the calling program exits. Leaving a `with` block waits for all calls, except after
+    Ctrl-C or asyncio cancellation, which cancel them.
+
+    The executor replaces a worker job that ends early, for example at its time limit, and waits for one that is
+    requeued or suspended. It does not replace a job that was cancelled or whose worker failed to start. If a worker job
+    can never start within the limits of its partition or QOS, the executor warns through the `flurm` logger.
+
+    If the cluster rejects a new worker job, the executor continues with its existing workers and retries every 10
+    seconds. If it has no workers, the queued calls raise `Refused`. Existing workers also continue when the token in
+    `SLURM_JWT` expires.
+
+    Args:
+        max_workers: The maximum number of worker jobs. The default is as many as fit on the cluster's CPUs, up to 64.
+        retries: How many times to repeat a call whose worker dies. Use 0 for calls that must not run twice.
+        python: The path of the Python interpreter on the nodes. The default is `sys.executable`.
+        address: The host name or address at which workers reach this host. By default, they try this host's addresses
+            and its name.
+        env: Additional environment variables for the workers.
+        after: One or more jobs that must succeed before the workers start.
+        cluster: The `flurm.Cluster` to use instead of the default cluster.
+        **options: Options of `flurm.submit` for each worker job, except `array` and `signal`. `time` limits the job,
+            not a single call. With `ntasks` or `nodes`, the executor submits one job and runs a worker in each task.
+
+    Raises:
+        ValueError: An option is invalid, or `max_workers` is combined with `ntasks` or `nodes`.
+
+    Example:
+        with flurm.Executor(max_workers=4, cpus=2) as executor:
+            assert executor.submit(pow, 2, 10).result() == 1024
     """
 
     def __init__(
@@ -112,13 +138,25 @@ class Executor(concurrent.futures.Executor):
 
     @property
     def jobs(self) -> list[Job]:
-        """The jobs that work for it, or wait to."""
+        """The executor's pending and running worker jobs. Their output contains anything that the calls print."""
         return self._crew.jobs
 
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
-        """Have a call made. Function and arguments are pickled at once; what cannot be is raised here."""
+        """Queue one function call. The function and arguments are pickled now, so pickling errors are raised here.
+
+        Args:
+            fn: The function to call.
+            *args: The function's positional arguments.
+            **kwargs: The function's keyword arguments.
+
+        Returns:
+            A `Future` for the result. It raises `WorkerLost` if no worker could finish the call.
+
+        Raises:
+            RuntimeError: The executor has shut down, has lost all its workers, or was inherited through a fork.
+        """
         if os.getpid() != self._pid:
-            raise RuntimeError("an executor serves the process that has made it: a fork needs one of its own")
+            raise RuntimeError("cannot use an executor after a fork; create a new executor in the child process")
         call = Call(fn if isinstance(fn, _Pickled) else _pickled(fn), pickling.dumps((args, kwargs)))
         self._crew.add(call)
         return call.future
@@ -126,9 +164,20 @@ class Executor(concurrent.futures.Executor):
     def map(
         self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = 1
     ) -> Iterator[_T]:
-        """The results in the values' order. The function travels once to a worker, values `chunksize` at a time."""
+        """Queue one function call for each input value.
+
+        Args:
+            fn: The function to call. It is sent to each worker only once.
+            *iterables: One iterable of values for each argument of the function.
+            timeout: The maximum number of seconds to wait for all results, or `None` for no limit.
+            chunksize: The number of calls to send to a worker at a time.
+
+        Returns:
+            An iterator over the results in input order. It raises a call's exception on reaching that call, and
+            `TimeoutError` if the timeout expires.
+        """
         if not iterables:
-            raise TypeError("map() needs values to call the function with")
+            raise TypeError("map() requires at least one iterable of arguments")
         check_timeout(timeout)
         if (size := 1 if chunksize is None else whole("chunksize", chunksize, 1)) == 1:
             return super().map(_pickled(fn), *iterables, timeout=timeout)
@@ -138,7 +187,13 @@ class Executor(concurrent.futures.Executor):
         return itertools.chain.from_iterable(super().map(each, chunks, timeout=timeout))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Take no more calls; the jobs end when those that there are have been made."""
+        """Stop accepting calls, and end the worker jobs once the queued calls have finished.
+
+        Args:
+            wait: Whether to block until the calls have finished. It is ignored in a future's callback, and in a signal
+                handler that interrupted `submit`, because waiting there would deadlock.
+            cancel_futures: Whether to cancel the calls that have not started.
+        """
         if os.getpid() != self._pid:
             return
         self._crew.end(wait=False)
@@ -147,7 +202,7 @@ class Executor(concurrent.futures.Executor):
         self._crew.end(wait=wait)
 
     def abort(self) -> None:
-        """Cancel all calls, also those that run, and the jobs."""
+        """Cancel all queued and running calls, and cancel the worker jobs."""
         if os.getpid() == self._pid:
             self._crew.abort()
 
@@ -172,7 +227,7 @@ class _Pickled(bytes):
 
 def _pickled(function: Callable[..., Any]) -> Any:
     if not callable(function):
-        raise TypeError(f"{function!r} is no function; commands are run by flurm.submit")
+        raise TypeError(f"{function!r} is not callable; use flurm.submit to run a command")
     return _Pickled(pickling.dumps(function))
 
 
@@ -180,11 +235,11 @@ def _check(max_workers: int | None, cluster: object, options: Mapping[str, Value
     if cluster is not None and not hasattr(cluster, "config"):
         raise TypeError(f"cluster={cluster!r}: expected a flurm.Cluster")
     if is_one_job and max_workers is not None:
-        raise ValueError("with ntasks or nodes the workers are the tasks of one job: leave max_workers out")
+        raise ValueError("max_workers cannot be combined with ntasks or nodes, which already set the number of workers")
     if "array" in options:
-        raise ValueError("workers are no array: max_workers says how many there are")
+        raise ValueError("an executor does not accept the array option; set the number of workers with max_workers")
     if "signal" in options:
-        raise ValueError("a signal would end the workers: a program that saves its work on one is for flurm.submit")
+        raise ValueError("the signal option would end the workers of an executor; use flurm.submit for such a job")
 
 
 def _script(python: str, config: Config, is_one_job: bool, *, keeps_output: bool) -> str:

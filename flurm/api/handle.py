@@ -30,7 +30,18 @@ log = logging.getLogger("flurm")
 
 
 class Job:
-    """A job, an array as a whole, or one of its tasks. `str()` gives `12`, or `12_3`."""
+    """A handle for a job, a whole job array or one array task. Get one from `flurm.submit` or `flurm.job`.
+
+    `str(job)` is the job ID in Slurm's notation, such as `12` or `12_3`. Each component of a heterogeneous job is
+    addressed by its own job ID, not as `12+1`. The first component represents the whole job and has the output.
+
+    A `Job` can be pickled. The pickle identifies the job's cluster but contains no credentials. Loading it raises
+    `Unreachable` if that cluster cannot be found.
+
+    Attributes:
+        id: The job ID. For an array task, this is the ID of the array.
+        task_id: The array index, or `None` if the handle does not refer to a single array task.
+    """
 
     def __init__(self, controller: Controller, id: int, task_id: int | None = None) -> None:
         self.id, self.task_id = id, task_id
@@ -64,30 +75,55 @@ class Job:
         vars(self).update(state, _controller=asked.connected() if isinstance(asked, Whence) else asked)
 
     def info(self) -> JobInfo:
-        """How it stands now. Of an array: a task that has begun, else one that waits, else the one that ended worst."""
+        """Fetch the job's current details from the cluster.
+
+        The controller purges a job `MinJobAge` after it ends, and the details then come from accounting. Accounting
+        does not record the signal that ended a cancelled job, so its exit code is then 1 instead of 143.
+
+        An array task that is cancelled while pending may have no job record. Slurm forgets such a task immediately, and
+        FLURM after `MinJobAge`. A `Job` that submitted the array or saw the task pending still reports it as cancelled.
+
+        Returns:
+            A `JobInfo`. For a whole array, it describes a running task if there is one, otherwise a pending task,
+            otherwise the task with the highest exit code.
+
+        Raises:
+            NoSuchJob: The job is unknown, or was purged on a cluster without accounting before this handle saw it end.
+        """
         return _foremost(self._infos())
 
     @property
     def state(self) -> str:
-        """`info().state`."""
+        """The job's current state, such as `"RUNNING"`. Each access queries the cluster."""
         return self.info().state
 
     @property
     def exit_code(self) -> int | None:
-        """`info().exit_code`."""
+        """The job's exit code, or `None` if the job has not ended. Each access queries the cluster."""
         return self.info().exit_code
 
     def done(self) -> bool:
-        """Whether it is over."""
+        """Return whether the job has ended, successfully or not."""
         return self.exit_code is not None
 
     def tasks(self) -> list[Job]:
-        """The tasks of an array in their order; of another job, itself."""
+        """List the tasks of a job array.
+
+        Returns:
+            One `Job` per task, in index order. For a job that is not an array, the list contains only that job.
+        """
         own = (each.task_id for each in self._infos() if each.id == self.id)  # a task may go by a number of its own
         return [self.task(task_id) for task_id in own if task_id is not None] or [self]
 
     def task(self, task_id: int) -> Job:
-        """One task of an array."""
+        """Select one task of a job array.
+
+        Args:
+            task_id: The task's array index.
+
+        Returns:
+            A `Job` that refers to that task.
+        """
         task_id = whole("task_id", task_id, 0)
         task = Job(self._controller, self.id, task_id)
         task._seen = {key: each for key, each in self._seen.items() if each.array_task_id == task_id}
@@ -95,9 +131,21 @@ class Job:
         return task
 
     def wait(self, timeout: float | None = None, *, check: bool = False) -> int:
-        """Wait until it is over, also while controllers are away; its exit code, of an array the highest.
+        """Block until the job ends. Waiting continues through a controller outage or a requeue of the job.
 
-        Raises TimeoutError after so many seconds, and the job goes on; with `check`, JobFailed unless the code is 0.
+        Args:
+            timeout: The maximum number of seconds to wait, or `None` for no limit.
+            check: Whether to raise an exception if the job does not succeed.
+
+        Returns:
+            The job's exit code. For an array, this is the highest exit code of its tasks.
+
+        Raises:
+            TimeoutError: The timeout expired. The job is not cancelled.
+            JobFailed: `check` is set and the exit code is not 0. The message includes the job's last lines of output.
+
+        Example:
+            flurm.submit("make all").wait(timeout=600, check=True)
         """
         waiting = Waiting(self, timeout, check)
         while (exit_code := waiting.look()) is None:
@@ -105,15 +153,53 @@ class Job:
         return exit_code
 
     def output(self, stream: Stream = "stdout") -> str:
-        """What it has written so far. Errors are in "stdout" too, unless the job was given an `error` file."""
+        """Read the output that the job has written so far.
+
+        FLURM fetches the output from the job's node. If that node runs Slurm's `slurmd`, or the job belongs to another
+        user, the output file must be readable on this host. The `slurmdbd` of Slurm 22.05 does not record output paths,
+        so for a job known only from there, only the default file `slurm-JOBID.out` is found.
+
+        Args:
+            stream: `"stdout"` or `"stderr"`. Standard error is part of `"stdout"` unless the job has an `error` file.
+
+        Returns:
+            The output decoded as UTF-8, with invalid bytes replaced. A pending job has no output, even after a requeue.
+
+        Raises:
+            Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
+        """
         return self.output_bytes(stream).decode(errors="replace")
 
     def output_bytes(self, stream: Stream = "stdout") -> bytes:
-        """The same, byte for byte."""
+        """Read the output that the job has written so far, without decoding it.
+
+        Args:
+            stream: `"stdout"` or `"stderr"`. Standard error is part of `"stdout"` unless the job has an `error` file.
+
+        Returns:
+            The output as bytes.
+
+        Raises:
+            Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
+        """
         return b"".join(self._news(written.Output(self._controller), stream, self._with_a_script()))
 
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
-        """Its lines as they are written, each with its line break, until it is over."""
+        """Stream the job's output until the job ends. After a requeue, the output file is read again from its start.
+
+        Args:
+            stream: `"stdout"` or `"stderr"`. Standard error is part of `"stdout"` unless the job has an `error` file.
+
+        Yields:
+            Each line of output, including its newline.
+
+        Raises:
+            Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
+
+        Example:
+            for line in job.follow():
+                print(line, end="")
+        """
         lines = Lines(self, stream)
         for pause_s in following.pauses():
             yield from lines.news()
@@ -122,7 +208,12 @@ class Job:
             time.sleep(pause_s)
 
     def cancel(self) -> None:
-        """End it. That it is over already is no error."""
+        """Cancel the job. Cancelling a job that has already ended has no effect.
+
+        Raises:
+            NoSuchJob: The job is unknown.
+            Refused: The caller may not cancel the job.
+        """
         try:
             self._kill(signals.SIGKILL, 0)
             self._was_cancelled = True
@@ -134,9 +225,19 @@ class Job:
                 raise
 
     def signal(self, number: int) -> None:
-        """Send a signal to the script, what it has started, and the job's steps; of an array, to the tasks that run."""
+        """Send a signal to the job's batch script, its child processes and its steps.
+
+        For a job array, the signal goes to every running task.
+
+        Args:
+            number: The signal number, such as `signal.SIGUSR1`.
+
+        Raises:
+            ValueError: The signal number is invalid.
+            Refused: The job is pending, or the caller may not signal it.
+        """
         if (number := whole("number", number, 1)) >= signals.NSIG:
-            raise ValueError(f"there is no signal {number}")
+            raise ValueError(f"invalid signal number {number}")
         try:
             self._kill(number, KillFlag.FULL_JOB)
         except Refused as error:  # Slurm tells of the tasks that wait, when those that run have had it
@@ -182,13 +283,13 @@ class Job:
     def _with_a_script(self) -> wire.JobInfo:
         records = self._records()
         if self.task_id is None and any(each.array_job_id == self.id for each in records):
-            raise Error(f"job {self} is an array: each of its tasks() has an output")
+            raise Error(f"job {self} is an array and has no output of its own; read the output of each of its tasks()")
         with asking(self._controller, self):
             return following.one_with_a_script(str(self), records)
 
     def _news(self, output: written.Output, stream: Stream, record: wire.JobInfo) -> Iterator[bytes]:
         if stream not in written.STREAMS:
-            raise ValueError(f"there is no stream {stream!r}; there are {' and '.join(written.STREAMS)}")
+            raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(written.STREAMS)}")
         with asking(self._controller, self):
             yield from output.news(record, stream, must=jobs.is_over(record))
 
@@ -207,7 +308,7 @@ class Waiting:
         try:
             info = self._job.info()
         except Unreachable as error:
-            stands = f"cannot be asked for: {error}"
+            stands = f"cannot be queried: {error}"
         else:
             if info.exit_code and self._check:
                 text = f"job {info} ({info.name}) is {info.state}, exit code {info.exit_code}"
@@ -217,7 +318,7 @@ class Waiting:
                 return info.exit_code
             stands = f"is {info.state}" + (f" ({info.reason})" if info.reason else "")
         if time.monotonic() >= self._until_s:
-            raise TimeoutError(f"after {self._timeout_s:g} s job {self._job} {stands}")
+            raise TimeoutError(f"timed out after {self._timeout_s:g} s: job {self._job} {stands}")
         return None
 
     def pause_s(self) -> float:
@@ -266,7 +367,7 @@ def submitted(job: wire.JobDescription, controller: Controller, patience_s: floa
 def check_cluster(named: object, controller: Controller) -> None:
     """Raises ValueError for a job of another cluster, whose number means another job here."""
     if isinstance(job := getattr(named, "blocking", named), Job) and not job._is_of(controller):
-        raise ValueError(f"{job!r} is of another cluster than the one that is submitted to")
+        raise ValueError(f"the new job cannot depend on {job!r}, which belongs to another cluster")
 
 
 def last_words(job: Job) -> str:

@@ -27,7 +27,7 @@ Named = _Numbered | int | str
 def number_of(named: Named) -> tuple[int, int | None]:
     """That of the job, and that of the task. Raises ValueError."""
     if not (found := re.fullmatch(rf"({JOB_ID})(?:_([0-9]{{1,9}}))?", str(named).strip())):
-        raise ValueError(f"{named!r} is no job's number, such as 12 or '12_3'")
+        raise ValueError(f"invalid job ID {named!r}; expected an ID such as 12 or '12_3'")
     return int(found[1]), None if found[2] is None else int(found[2])
 
 

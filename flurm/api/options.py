@@ -53,13 +53,15 @@ def described(
     """The job. Raises TypeError, ValueError; OSError for a script that cannot be read; as `check_forgotten`."""
     for name, value in env.items():
         if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
-            raise ValueError(f"env: {name!r} and {value!r} are not the name and the text of a variable")
+            raise ValueError(f"env: invalid variable {name!r}={value!r}; use strings without NUL, and no = in the name")
     for each in (earlier := [] if after is None else list(several(after))):
         check_cluster(each, controller)
     if before := ["_".join(str(n) for n in number_of(each) if n is not None) for each in earlier]:
         also = [_text("dependency", more)] if (more := options.get("dependency")) else []
         if any("?" in each for each in also):
-            raise ValueError(f"after cannot go with dependency={more!r}: any one of them all would start the job")
+            raise ValueError(
+                f"after= cannot be combined with dependency={more!r}, because '?' means any one of the jobs"
+            )
         options = {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *before]), *also]}
     script, typed = _script(command), given(options)
     line = " ".join(
@@ -70,7 +72,7 @@ def described(
     except (CommandError, UsageError) as error:
         raise ValueError(with_form(plain(error))) from None
     for unknown in check_forgotten(earlier, controller):
-        log.warning("after: no job %s is known, or no longer; nothing waits for it", unknown)
+        log.warning("after: dependency job %s is unknown or was purged; the new job will not wait for it", unknown)
     kept = [each for each in job.environment if each and each.partition("=")[0] not in env]
     job.environment = [*kept, *(f"{name}={value}" for name, value in env.items())]
     if sys.getfilesystemencoding() != "utf-8":
@@ -90,7 +92,7 @@ def given(options: Mapping[str, Value]) -> Given:
     for keyword, value in options.items():
         if (option := _BY_KEYWORD.get(keyword)) is None:
             meant = _ELSEWHERE.get(keyword, nearest(keyword, _BY_KEYWORD))
-            raise TypeError(f"a job has no option {keyword!r}" + (f"; did you mean {meant!r}?" if meant else ""))
+            raise TypeError(f"unknown job option {keyword!r}" + (f"; did you mean {meant!r}?" if meant else ""))
         if value is None or (keyword == "gpus" and value == 0):
             continue
         if value is False and keyword == "requeue":
@@ -98,7 +100,7 @@ def given(options: Mapping[str, Value]) -> Given:
         if value is False and option.argument is not Argument.REQUIRED:
             continue
         if option.dest in found:
-            raise TypeError(f"{keyword} is given twice, by two of its names")
+            raise TypeError(f"the option {keyword} is given twice, under two different names; remove one")
         if option.argument is Argument.NONE and value is not True:
             raise TypeError(f"{keyword}={value!r}: expected True or False")
         if option.dest in submitting.PATHS and not isinstance(value, str | os.PathLike):  # as subprocess.PIPE is
@@ -135,22 +137,22 @@ def _text(keyword: str, value: object) -> str:
             return f"uts{int(value.timestamp()):07}"  # by the wall clock an hour may come twice
         case timedelta() if keyword in _MOMENTS + _SPANS:
             if (seconds := math.ceil(value.total_seconds())) <= 0:
-                raise ValueError(f"{keyword}={value!r}: expected a time to come")
+                raise ValueError(f"{keyword}={value!r}: expected a positive duration")
             return f"now+{seconds}" if keyword in _MOMENTS else str(math.ceil(seconds / 60))
         case str() | os.PathLike():
             if "\0" in (text := os.fspath(value)):
-                raise ValueError(f"{keyword}={value!r}: it has a zero byte")
+                raise ValueError(f"{keyword}={value!r}: the value must not contain a zero byte")
             return text
         case range(start=first, step=step) if keyword == "array" and value and step > 0:
             return f"{first}-{value[-1]}" + (f":{step}" if step > 1 else "")
         case Collection() if not isinstance(value, bytes | bytearray | Mapping) and getattr(value, "ndim", 1) > 0:
             if not len(value):
-                raise ValueError(f"{keyword}={value!r}: it is empty; None leaves an option out")
+                raise ValueError(f"{keyword}={value!r}: the value is empty; pass None to omit the option")
             return ",".join(_text(keyword, each) for each in value)
         case _ if hasattr(value, "__index__") and not isinstance(value, bool):
             return str(value.__index__())
     times = "a datetime, a timedelta, " if keyword in _MOMENTS else "a timedelta, " if keyword in _SPANS else ""
-    raise TypeError(f"{keyword}={value!r}: expected {times}a text or a whole number, as sbatch takes it")
+    raise TypeError(f"{keyword}={value!r}: expected {times}a string in sbatch's format or a whole number")
 
 
 def _script(command: Command) -> Script:
@@ -163,29 +165,29 @@ def _script(command: Command) -> Script:
         script = _running(command)
     if not script.text.startswith("#!"):
         first = script.text.partition("\n")[0][:40]
-        raise ValueError(f"{script.name}: a script begins with #! and an interpreter, as in #!/bin/sh, not {first!r}")
+        raise ValueError(f"{script.name}: a batch script must begin with a line such as #!/bin/sh, not {first!r}")
     if "\0" in script.text:
-        raise ValueError(f"{script.name}: it has a zero byte, which no script may have")
+        raise ValueError(f"{script.name}: a batch script must not contain a zero byte")
     if "\r\n" in script.text or "\r" in script.text.partition("\n")[0]:
-        raise ValueError(f"{script.name}: it has DOS line breaks (\\r), which the shell takes for parts of words")
+        raise ValueError(f"{script.name}: the script has DOS line breaks (\\r); convert them to Unix line breaks")
     if len(parts_of(script.text)) > 1:
-        raise ValueError(f"{script.name}: a heterogeneous job is submitted with sbatch")
+        raise ValueError(f"{script.name}: flurm.submit does not support heterogeneous jobs; use sbatch")
     return script
 
 
 def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:
     if not isinstance(command, str | list | tuple):
-        advice = "; functions are run by flurm.map and flurm.Executor" if callable(command) else ""
-        raise TypeError(f"a command is a text, a path or a list of words, not {command!r}{advice}")
+        advice = "; use flurm.map or flurm.Executor to run a function" if callable(command) else ""
+        raise TypeError(f"the command must be a string, a path or a list of arguments, not {command!r}{advice}")
     words = [command] if isinstance(command, str) else [_word(each) for each in command]
     if not words or not words[0].strip():
         raise ValueError("the command is empty")
     if path := submitting.unheeded_lines(words):
-        log.warning("the #SBATCH lines of %s do not count here: flurm.submit(Path(%r)) goes by them", path, path)
+        log.warning("the #SBATCH lines of %s are ignored; use flurm.submit(Path(%r)) to apply them", path, path)
     return submitting.script_of(words, is_line=isinstance(command, str))
 
 
 def _word(value: object) -> str:
     if isinstance(value, bool) or not isinstance(value, str | os.PathLike | numbers.Real):
-        raise TypeError(f"a word of a command is a text, a path or a number, not {value!r}")
+        raise TypeError(f"a command argument must be a string, a path or a number, not {value!r}")
     return _text("command", value) if isinstance(value, str | os.PathLike | numbers.Integral) else str(value)

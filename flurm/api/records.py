@@ -22,24 +22,41 @@ _UNITS = "KMGTPE"
 
 @dataclass(frozen=True, slots=True)
 class JobInfo:
-    """A job, or one task of an array. `str()` gives `12`, or `12_3`."""
+    """An immutable snapshot of a job or array task. `str(info)` is its ID, such as `12` or `12_3`.
+
+    Attributes:
+        id: The job ID. For an array task, this is the ID of the array.
+        task_id: The array index, or `None` for a job that is not an array task.
+        name: The job name.
+        user: The name of the job's owner.
+        account: The account that is charged for the job, or `None`.
+        partition: The partition name.
+        state: The state as `squeue` prints it, such as `"PENDING"`, `"RUNNING"` or `"COMPLETED"`.
+        reason: The reason why the job is pending or has ended, or `None`.
+        exit_code: The exit code, or `None` until the job ends. It is 128 plus the signal number if a signal killed the
+            job, and 1 if the job failed without an exit code or signal.
+        nodes: A tuple of the allocated nodes' names, which is empty until the job starts.
+        cpus: The number of CPUs allocated, or requested if the job has not started.
+        mem_mib: The memory allocated or requested, in MiB.
+        gpus: The number of GPUs allocated or requested.
+        time_limit: The time limit as a `timedelta`, or `None` if the job has none.
+        submitted: The submission time, as a `datetime` in UTC.
+        started: The start time, or `None` until the job starts.
+        ended: The end time, or `None` until the job ends.
+        work_dir: The job's working directory.
+    """
 
     id: int
-    """Of a task: its array's."""
     task_id: int | None
     name: str
     user: str
     account: str | None
     partition: str
     state: str
-    """As squeue has it: PENDING, RUNNING, COMPLETING, COMPLETED, FAILED, CANCELLED, TIMEOUT, OUT_OF_MEMORY ..."""
     reason: str | None
-    """Why it waits, or has ended."""
     exit_code: int | None
-    """As a shell has it, 128 + the number of a signal; 1 where it failed without one. None until it is over."""
     nodes: tuple[str, ...]
     cpus: int
-    """What it has, or asks for; as are memory and GPUs."""
     mem_mib: int
     gpus: int
     time_limit: timedelta | None
@@ -54,15 +71,26 @@ class JobInfo:
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """A node."""
+    """An immutable snapshot of a compute node.
+
+    Attributes:
+        name: The node name.
+        state: The node state, such as `"IDLE"`, `"MIXED"`, `"ALLOCATED"`, `"DRAINED"` or `"DOWN"`.
+        flags: A tuple of state flags, such as `"DRAIN"` and `"NOT_RESPONDING"`.
+        reason: The reason why the node is out of service, or `None`.
+        cpus: The number of CPUs that jobs can use.
+        cpus_used: The number of CPUs allocated to jobs.
+        mem_mib: The node's memory, in MiB.
+        mem_used_mib: The memory allocated to jobs, in MiB.
+        gpus: The number of GPUs.
+        gpus_used: The number of GPUs allocated to jobs.
+        features: A tuple of the feature names that jobs can request with `constraint`.
+    """
 
     name: str
     state: str
-    """As sinfo has it: IDLE, MIXED, ALLOCATED, DRAINING, DRAINED, DOWN ..."""
     flags: tuple[str, ...]
-    """DRAIN, NOT_RESPONDING ..."""
     reason: str | None
-    """Why it is out of service."""
     cpus: int
     cpus_used: int
     mem_mib: int

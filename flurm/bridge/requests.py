@@ -5,7 +5,7 @@ a `Call` (a command and the manager that owns it), a `Control` (something for th
 or a ready answer. Nothing here waits, but for a script that is read.
 
 What a request's type decides is checked before its function is called (`refusal`). What the job decides, whose owner
-may change it, the core checks when it applies the command. docs/rpcs.md is made of this table.
+may change it, the core checks when it applies the command. docs/reference/rpcs.md is generated from this table.
 """
 
 from __future__ import annotations
@@ -58,14 +58,14 @@ __all__ = ["TABLE", "By", "Refused", "Request", "find", "refusal"]
 class By(StrEnum):
     """Which of several controllers answers; the others pass the request on to the one in charge."""
 
-    ASKED = "each for itself"
-    INFORMED = "each that has the state"
+    ASKED = "the receiving controller"
+    INFORMED = "any up-to-date controller"
     """It may say a moment late what its own copy of the state says."""
-    SURE = "the one in charge, sure of it"
+    SURE = "the leader, after confirming its leadership"
     """Reads whose answer is not in the log alone: nodes tell their load to the controller in charge, which also plans,
     and whose files are the cluster's; and what a job asks about itself, of which a copy that is a moment late would
     know nothing. It answers once it is sure that no other one leads by now."""
-    IN_CHARGE = "the one in charge"
+    IN_CHARGE = "the leader"
     """What changes something."""
 
 
@@ -107,8 +107,8 @@ def refusal(msg_type: int, context: Context) -> Rejected | None:
 
 
 _EINVAL = errno.EINVAL
-_OF_SIBLINGS = Refused(Errno.ESLURM_ACCESS_DENIED, "siblings alone say this, on a connection that they keep")
-_NO_PERSISTENCE = Refused(_EINVAL, "only siblings and accounting keep connections")
+_OF_SIBLINGS = Refused(Errno.ESLURM_ACCESS_DENIED, "valid only on a federation sibling's persistent connection")
+_NO_PERSISTENCE = Refused(_EINVAL, "only federation siblings and accounting may open persistent connections")
 
 _BRIEF_READS = frozenset({queries.ping, job_queries.job_ready, job_queries.allocation_info})
 
@@ -212,23 +212,23 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_BURST_BUFFER_STATUS: Request(ANYBODY, queries.burst_buffer_status, By.SURE),
     # what nothing here carries out
     MessageType.REQUEST_UPDATE_FRONT_END: Request(
-        OPERATORS, Refused(Errno.ESLURM_INVALID_NODE_NAME, "there are no front-end nodes"), By.INFORMED
+        OPERATORS, Refused(Errno.ESLURM_INVALID_NODE_NAME, "front-end nodes are not supported"), By.INFORMED
     ),
     MessageType.REQUEST_SBCAST_CRED_NO_JOB: Request(
-        ANYBODY, Refused(Errno.ESLURM_INVALID_NODE_NAME, "files are sent to the nodes of a job alone"), By.INFORMED
+        ANYBODY, Refused(Errno.ESLURM_INVALID_NODE_NAME, "sbcast requires a job allocation"), By.INFORMED
     ),
     MessageType.REQUEST_STEP_BY_CONTAINER_ID: Request(
-        ANYBODY, Refused(Errno.ESLURM_INVALID_CONTAINER_ID, "steps run in no containers"), By.INFORMED
+        ANYBODY, Refused(Errno.ESLURM_INVALID_CONTAINER_ID, "steps cannot be looked up by container ID"), By.INFORMED
     ),
     MessageType.REQUEST_NODE_REGISTRATION_STATUS: Request(
-        ANYBODY, Refused(_EINVAL, "not built towards a controller"), By.INFORMED
+        ANYBODY, Refused(_EINVAL, "only node daemons serve this request"), By.INFORMED
     ),
     MessageType.REQUEST_TLS_CERT: Request(
-        ANYBODY, Refused(Errno.SLURM_ERROR, "certificates are not handed out over Slurm's protocol"), By.INFORMED
+        ANYBODY, Refused(Errno.SLURM_ERROR, "certificates are not issued over Slurm's protocol"), By.INFORMED
     ),
-    MessageType.RESPONSE_UPDATE_JOB_MEM: Request(DAEMONS, Refused(_EINVAL, "not built"), By.INFORMED),
+    MessageType.RESPONSE_UPDATE_JOB_MEM: Request(DAEMONS, Refused(_EINVAL, "not implemented"), By.INFORMED),
     MessageType.REQUEST_DBD_RELAY: Request(
-        OPERATORS_2002, Refused(_EINVAL, "no accounting daemon is relayed to"), By.INFORMED
+        OPERATORS_2002, Refused(_EINVAL, "relaying to the accounting daemon is not supported"), By.INFORMED
     ),
     MessageType.ACCOUNTING_UPDATE_MSG: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),
     MessageType.ACCOUNTING_FIRST_REG: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),

@@ -68,17 +68,17 @@ STRANGER = 0xFFFFFFFF
 class Who(StrEnum):
     """Whom a request is for."""
 
-    ANYBODY = "anybody"
+    ANYBODY = "any user"
     OWNER = "the job's owner, operators"
     OWNER_ALONE = "the job's owner"
-    HIMSELF = "each for himself; root and SlurmUser for all"
-    RESERVERS = "operators; with USER_DELETE or user_resv_delete, its users"
+    HIMSELF = "users for themselves; root and SlurmUser for any user"
+    RESERVERS = "operators; also the reservation's users if USER_DELETE or user_resv_delete is set"
     COORDINATORS = "operators; coordinators of the job's account"
     OPERATORS = "operators"
     ADMINISTRATORS = "administrators"
     DAEMONS = "node daemons (root, SlurmUser)"
-    CLIENTS = "anybody; files of node daemons, and word of new files: root, SlurmUser"
-    ALLOWED = "root, SlurmUser, all with allow_user_triggers"
+    CLIENTS = "any user; only root and SlurmUser receive node daemon files and change notifications"
+    ALLOWED = "root and SlurmUser; any user if allow_user_triggers is set"
 
 
 class Right(NamedTuple):
@@ -138,7 +138,7 @@ def in_words(right: Right) -> str:
     if not right.private:
         return right.who
     word = (right.private.name or "").lower()
-    return f"{right.who}; PrivateData={word}: {'operators' if right.refusal else f'own {word} only'}"
+    return f"{right.who}; with PrivateData={word}, {'only operators' if right.refusal else 'users see only their own'}"
 
 
 def is_daemon(context: Context) -> bool:

@@ -77,7 +77,7 @@ class Line:
     def _sealed(self, length: int) -> memoryview:
         read = self._read(length + _SEAL)
         if not hmac.compare_digest(read[length:], _seal(self._their_key, self._received, read[:length])):
-            raise Broken("the other side does not know the secret")
+            raise Broken("message authentication failed: the peer does not know the secret of this executor")
         self._received += 1
         return read[:length]
 
@@ -87,7 +87,7 @@ class Line:
             if self._until_s:
                 self._socket.settimeout(max(self._until_s - time.monotonic(), 0.001))
             if not (count := self._socket.recv_into(rest)):
-                raise Broken("the other side has hung up")
+                raise Broken("the connection between the executor and its worker was closed")
             rest = rest[count:]
         return whole
 

@@ -48,9 +48,9 @@ def main() -> None:
             how = (
                 f"was killed by signal {-status} ({signal.strsignal(-status)})"
                 if status < 0
-                else f"ended with {status}"
+                else f"exited with status {status}"
             )
-            print(f"flurm: during a call the worker {how}", file=sys.stderr, flush=True)
+            print(f"flurm: the worker process {how} during a function call", file=sys.stderr, flush=True)
             line.hang_up()
 
 
@@ -63,8 +63,8 @@ def _connected(told: dict[str, Any]) -> tuple[socket.socket, Line]:
         except OSError as error:
             failures.append(f"{host} ({error.strerror or error})")
     sys.exit(
-        f"flurm: the program that this worker is for does not answer on port {told['port']} of {', '.join(failures)}. "
-        "Has it ended? Nodes must reach it as they reach srun; the option `address` says by which name"
+        f"flurm: the worker cannot connect to its flurm.Executor on port {told['port']} of {', '.join(failures)}. "
+        "If the submitting program is still running, check the firewall or set the executor's `address` option."
     )
 
 
@@ -74,7 +74,10 @@ def _introduced(line: Line, number: int) -> bool:
         line.send(str(number).encode())
         version = json.loads(bytes(line.receive()))
         if version != list(sys.version_info[:2]):
-            sys.exit(f"flurm: functions of Python {version[0]}.{version[1]} do not run in {sys.version.split()[0]}")
+            sys.exit(
+                f"flurm: the worker runs Python {sys.version.split()[0]}, but the submitting program runs "
+                f"{version[0]}.{version[1]}; set the executor's `python` option to a matching interpreter"
+            )
         line.send(b"")
     except OSError:
         return False

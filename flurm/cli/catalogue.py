@@ -16,7 +16,7 @@ from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS, Commands, group
 from flurm.client import help as slurms
 from flurm.client.options import Argument
 
-__all__ = ["Entry", "Option", "entry_of"]
+__all__ = ["Entry", "Option", "entry_of", "options_of"]
 
 PASSES_TO = {"queue": "squeue", "cancel": "scancel", "run": "sbatch", "submit": "sbatch"}
 """Whose options a command takes beside its own."""
@@ -63,7 +63,7 @@ def entry_of(*path: str) -> Entry:
     operands = [piece for each in parameters for piece in each.get_usage_pieces(context)]
     choices = [word for each in parameters if isinstance(each, click.Argument) for word in _choices(each)]
     below = _below(command) | ({} if path else _of_slurms())
-    options = tuple(_option(each, context) for each in parameters if isinstance(each, click.Option) and not each.hidden)
+    options = options_of(command)
     if not path:
         options += (_CONFIG._replace(help="Configuration file. It may be given before or after the command name."),)
     elif PASSES_TO.get(path[0]) == "sbatch":
@@ -72,6 +72,12 @@ def entry_of(*path: str) -> Entry:
         options += tuple(Option(tuple(re.findall(r"-[\w-]+", names)), names, text, True) for names, text in JOB_OPTIONS)
     text = inspect.cleandoc(command.help or "")
     return Entry(path, summary, text, "COMMAND" if below else " ".join(operands), options, below, tuple(choices))
+
+
+def options_of(command: click.Command) -> tuple[Option, ...]:
+    """Return the options that a click command shows in its help."""
+    parameters = command.get_params(context := click.Context(command))
+    return tuple(_option(each, context) for each in parameters if isinstance(each, click.Option) and not each.hidden)
 
 
 def _below(command: click.Command) -> dict[str, str]:
@@ -102,7 +108,7 @@ def _of_client(name: str) -> Entry:
         Option(
             (*(f"-{letter}" for letter in each.short), *(f"--{long}" for long in each.longs)),
             slurms.spelled(each),
-            f"Or ${' or $'.join(each.variable.split())}." if each.variable else "",
+            f"Can also be set with ${' or $'.join(each.variable.split())}." if each.variable else "",
             each.argument is Argument.REQUIRED,
         )
         for each in slurms.options_of(name)

@@ -1,10 +1,7 @@
-"""A cluster to throw away, for the tests of programs that submit jobs.
+"""Temporary clusters for testing programs that submit jobs.
 
-    with flurm.testing.cluster(nodes=2, gpus=1):
-        assert flurm.submit("echo hello", gpus=1).wait() == 0
-
-It is real: a controller and node daemons in a directory of their own, on free ports of the loopback, as the user who
-runs the tests. `keeper` starts and ends them; `plugin` is the fixture for pytest.
+A test cluster consists of a real controller and real node daemons. They run as the current user, in a temporary
+directory and on free loopback ports.
 """
 
 from __future__ import annotations
@@ -28,15 +25,13 @@ OF_A_CLUSTER = ("FLURM_CONF", "SLURM_", "SBATCH_", "SRUN_", "SALLOC_", "SQUEUE_"
 
 
 class Shape(TypedDict, total=False):
-    """What a cluster is to be like."""
+    """The keyword arguments of `cluster`."""
 
     nodes: int
-    """They are called n1, n2 ...; each claims to have the following, whatever the machine has."""
     cpus: int
     mem: int | str
     gpus: int
     toml: str
-    """Further lines below `[flurm]` in its flurm.toml."""
 
 
 USUAL = Shape(nodes=1, cpus=4, mem="16G", gpus=0, toml="")
@@ -44,10 +39,31 @@ USUAL = Shape(nodes=1, cpus=4, mem="16G", gpus=0, toml="")
 
 @contextmanager
 def cluster(**shape: Unpack[Shape]) -> Iterator[Cluster]:
-    """A cluster that `flurm.submit`, `flurm sbatch` and Slurm's own commands mean within the block.
+    """Run a temporary cluster for the duration of a `with` block.
 
-    Afterwards its jobs, daemons and files are gone, also where this program is killed. Raises flurm.Error where it does
-    not start.
+    Inside the block, `FLURM_CONF` and `SLURM_CONF` point to the test cluster, so the Python API, FLURM's commands and
+    Slurm's commands all use it. Leaving the block aborts the cluster's executors and removes its jobs, daemons and
+    files. The cluster is also removed if the calling program is killed.
+
+    Args:
+        nodes: The number of nodes, which are named `n1`, `n2` and so on. The default is 1.
+        cpus: The number of CPUs that each node reports, regardless of the hardware. The default is 4.
+        mem: The memory that each node reports, in MiB or as a string. The default is `"16G"`.
+        gpus: The number of GPUs that each node reports. The default is 0. Jobs can be allocated GPUs that the host does
+            not have, but those do not appear in `CUDA_VISIBLE_DEVICES`.
+        toml: Additional lines for the `[flurm]` table of the cluster's flurm.toml. They cannot override the ports,
+            directories and key that the test cluster chooses.
+
+    Yields:
+        A `flurm.Cluster` for the test cluster.
+
+    Raises:
+        TypeError: An argument is unknown or has the wrong type.
+        flurm.Error: The cluster failed to start.
+
+    Example:
+        with flurm.testing.cluster(nodes=2, gpus=1):
+            assert flurm.submit("echo hello", gpus=1).wait() == 0
     """
     with started(**shape) as config, chosen(config) as it:
         yield it
@@ -61,13 +77,13 @@ def started(**shape: Unpack[Shape]) -> Iterator[Path]:
     from flurm.api.numbers import whole
 
     if unknown := shape.keys() - USUAL.keys():
-        raise TypeError(f"a cluster has no {', '.join(sorted(unknown))}; it has {', '.join(USUAL)}")
+        raise TypeError(f"unknown test cluster option {', '.join(sorted(unknown))}; the options are {', '.join(USUAL)}")
     whole_shape = {**USUAL, **{name: value for name, value in shape.items() if value is not None}}
     whole_shape |= {name: whole(name, whole_shape[name], 0) for name in ("nodes", "cpus", "gpus")}
     if not isinstance(mem := whole_shape["mem"], str):
         whole_shape["mem"] = whole("mem", mem, 0)
     if not isinstance(toml := whole_shape["toml"], str):
-        raise TypeError(f"toml={toml!r}: expected the lines below [flurm] as one text")
+        raise TypeError(f"toml={toml!r}: expected a string of TOML lines for the [flurm] table")
     argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(whole_shape)]
     pid = os.getpid()
     with subprocess.Popen(
@@ -75,9 +91,9 @@ def started(**shape: Unpack[Shape]) -> Iterator[Path]:
     ) as keeper:
         assert keeper.stdin is not None and keeper.stdout is not None
         try:
-            said = json.loads(keeper.stdout.readline() or '{"error": "its keeper has ended"}')
+            said = json.loads(keeper.stdout.readline() or '{"error": "its launcher process exited"}')
             if "error" in said:
-                raise Error(f"the cluster did not start: {said['error']}")
+                raise Error(f"the test cluster did not start: {said['error']}")
             config = Path(said["config"])
             try:
                 yield config

@@ -107,7 +107,7 @@ def _start(home: Path, ending: contextlib.ExitStack, shape: dict[str, Any]) -> P
     daemons = {name: _daemon(ending, home / f"{name}.log", *words) for name, words in commands.items()}
     cluster = Cluster(config)
     if not _until(lambda: _is_up(cluster, home, daemons), START_S):
-        raise Error(f"after {START_S:g} s its nodes are not idle: {_last_words(home, 'n1')}")
+        raise Error(f"the nodes did not become idle within {START_S:g} s: {_last_words(home, 'n1')}")
     ending.callback(_clear, cluster, home, daemons, commands)
     return config
 
@@ -117,7 +117,7 @@ def _is_up(cluster: Cluster, home: Path, daemons: dict[str, subprocess.Popen[byt
     for name, daemon in daemons.items():
         if daemon.poll() is not None:
             said = _last_words(home, name)
-            raise (_PortTaken if "in use" in said else Error)(f"{name} has ended: {said}")
+            raise (_PortTaken if "in use" in said else Error)(f"{name} exited: {said}")
     try:
         unfit = [node for node in cluster.nodes() if node.state != "IDLE" or node.flags]
     except Error:
@@ -155,15 +155,15 @@ def _keys_of(toml: str, fixed: Collection[str]) -> Collection[str]:
         said: dict[str, Any] = tomllib.loads(f"[flurm]\n{toml}")["flurm"]
     except tomllib.TOMLDecodeError as error:
         why = re.sub(r"(?<=at line )\d+", lambda line: str(int(line[0]) - 1), str(error))
-        raise Error(f"toml: expected the lines below [flurm]: {why}") from None
+        raise Error(f"toml: expected valid TOML lines for the [flurm] table: {why}") from None
     if taken := [name for name in fixed if name in said]:
-        raise Error(f"toml: a cluster for tests has its own {', '.join(taken)}; leave that out")
+        raise Error(f"toml: a test cluster sets its own {', '.join(taken)}; remove this from the toml argument")
     nodes = said.get("nodes")
     for node in nodes if isinstance(nodes, list) else ():
         if isinstance(node, dict) and not ("port" in node and node.keys() & {"address", "hostname"}):
             raise Error(
-                'toml: a further node needs address = "127.0.0.1" and a free port; '
-                "n1, n2 ... are changed by scontrol update"
+                'toml: an additional node needs address = "127.0.0.1" and a free port; '
+                "to change the generated nodes (n1, n2, ...), use `scontrol update`"
             )
     return said
 

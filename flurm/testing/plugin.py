@@ -18,7 +18,13 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def flurm_cluster_options() -> dict[str, Any]:
-    """Arguments of `flurm.testing.cluster`; a conftest.py, a module or a test may have its own."""
+    """Supply the keyword arguments with which the `flurm_cluster` fixture starts its cluster.
+
+    Override this fixture in a conftest.py or a test module to configure the cluster.
+
+    Returns:
+        A dictionary of arguments for `flurm.testing.cluster`. It is empty by default.
+    """
     return {}
 
 
@@ -69,14 +75,22 @@ def _of_clusters() -> dict[str, str]:
 def flurm_cluster(
     flurm_cluster_options: dict[str, Any], _flurm_config: Callable[[dict[str, Any]], Path]
 ) -> Iterator[Cluster]:
-    """A cluster without jobs, which `flurm.submit` and Slurm's commands mean during the test.
+    """Provide a test cluster with an empty queue, and make it the default cluster during the test.
 
-    One serves all tests that have the same options.
+    Tests with the same `flurm_cluster_options` share one cluster. Its jobs are cancelled after each test, but changes
+    to nodes, partitions and accounts persist.
+
+    Yields:
+        A `flurm.Cluster` for the test cluster.
+
+    Example:
+        def test_job_succeeds(flurm_cluster, tmp_path):
+            assert flurm_cluster.submit("true", chdir=tmp_path).wait() == 0
     """
     from flurm.testing.keeper import emptied
 
     if not isinstance(flurm_cluster_options, Mapping):
-        raise TypeError(f'flurm_cluster_options gives {flurm_cluster_options!r}, expected a dict such as {{"cpus": 2}}')
+        raise TypeError(f'flurm_cluster_options is {flurm_cluster_options!r}, expected a dict such as {{"cpus": 2}}')
     with testing.chosen(_flurm_config(flurm_cluster_options)) as cluster:
         yield cluster
-        assert emptied(cluster), f"these jobs do not end: {cluster.jobs()}"
+        assert emptied(cluster), f"jobs are still active after the test, although they were cancelled: {cluster.jobs()}"

@@ -1,9 +1,11 @@
-"""The examples of docs/python.md."""
+"""The examples of docs/user-guide/python.md, and the text of the API reference."""
 
 import re
 from pathlib import Path
 
-TEXT = (Path(__file__).parents[2] / "docs" / "python.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+REFERENCE = (DOCS / "reference/python-api.md").read_text()
+TEXT = (DOCS / "user-guide/python.md").read_text()
 PROGRAM = "\n".join(re.findall(r"(?s)```python\n(.*?)```", TEXT))
 """Those that run on any cluster, as one program."""
 OF_TESTS = re.findall(r"(?s)```py\n(.*?)```", TEXT)

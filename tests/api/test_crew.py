@@ -87,7 +87,7 @@ def test_calls_go_on_past_the_end_of_a_token_where_there_are_workers(has_a_worke
     site.crew._hired[0].lines |= {"a line"} if has_a_worker else set()
     site.crew._round()
     assert site.calls[0].future.done() != has_a_worker
-    assert "cannot be asked for: expired" in caplog.text
+    assert "cannot query the state of the executor's worker jobs: expired" in caplog.text
 
 
 @pytest.mark.parametrize(

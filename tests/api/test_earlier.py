@@ -17,6 +17,6 @@ def test_nothing_starts_after_a_job_that_has_failed_however_long_ago(tmp_path, m
             with pytest.raises(flurm.JobFailed):
                 early.submit(abs, -1).result()
         for after in (failed, failed.id, [array.task(0), array]):
-            with pytest.raises(flurm.JobFailed, match="is FAILED: nothing starts after it"):
+            with pytest.raises(flurm.JobFailed, match="is FAILED, so the new job cannot run"):
                 flurm.submit("true", after=after)
         assert flurm.submit("true", after=array.task(0)).wait() == 0

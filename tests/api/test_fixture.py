@@ -47,7 +47,7 @@ def test_a_fixture_of_options_that_lacks_its_return_is_named(tmp_path):
     (tmp_path / "conftest.py").write_text(f"{CONFTEST}\n@pytest.fixture\ndef flurm_cluster_options(): pass")
     (tmp_path / "test_a.py").write_text("def test_usual(flurm_cluster): pass")
     said = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, text=True).stdout
-    assert "flurm_cluster_options gives None, expected a dict" in said, said
+    assert "flurm_cluster_options is None, expected a dict" in said, said
 
 
 PATCHING = """

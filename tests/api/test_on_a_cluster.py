@@ -88,7 +88,7 @@ def test_tasks_of_an_array_are_listed_and_cancelled_each_by_itself(cluster):
     assert [each.task_id for each in flurm.jobs()] == [0, 2]
     with pytest.raises(flurm.Error, match="is an array"):
         array.output()
-    with pytest.raises(flurm.NoSuchJob, match="knows no job 999999"):
+    with pytest.raises(flurm.NoSuchJob, match="job 999999 was not found"):
         flurm.cancel(999999, array)
     assert array.wait() == 1
     assert {each.state for each in flurm.jobs(name="sweep", state="all")} == {"CANCELLED"}
@@ -184,7 +184,7 @@ def test_a_call_that_kills_its_worker_is_tried_again_and_costs_no_other(cluster)
 
 def test_workers_that_cannot_start_say_why_and_are_not_submitted_for_ever(cluster):
     with flurm.Executor(1, python="/no/python") as executor:
-        with pytest.raises(flurm.WorkerLost, match=r"(?s)had no worker yet.*/no/python"):
+        with pytest.raises(flurm.WorkerLost, match=r"(?s)before its worker connected.*/no/python"):
             executor.submit(abs, 1).result()
         with pytest.raises(BrokenExecutor):
             executor.submit(abs, 1)
@@ -397,7 +397,7 @@ def test_a_wait_outlasts_a_controller_that_does_not_answer(tmp_path, monkeypatch
         try:
             with pytest.raises(flurm.Unreachable, match="cluster test at 127"):
                 job.info()
-            with pytest.raises(TimeoutError, match="cannot be asked for"):
+            with pytest.raises(TimeoutError, match="cannot be queried"):
                 job.wait(0.1)
         finally:
             controller.resume()
@@ -458,7 +458,7 @@ def test_a_fork_of_the_program_is_refused_calls_and_keeps_no_worker_alive(cluste
     with subprocess.Popen([sys.executable, "-c", source], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
         job, said = program.stdout.readline().decode().split(" ", 1)
         program.kill()
-        assert "a fork needs one of its own" in said
+        assert "cannot use an executor after a fork" in said
         assert flurm.job(job).wait(PATIENCE_S) == 0
 
 
@@ -479,7 +479,7 @@ def test_two_clusters_are_kept_apart_and_a_fork_ends_none(cluster):
     """
     done = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True)
     assert done.stdout.split() == [os.environ["FLURM_CONF"], *3 * [os.environ["SLURM_CONF"]]]
-    assert "is of another cluster" in done.stderr.splitlines()[-1]
+    assert "belongs to another cluster" in done.stderr.splitlines()[-1]
 
 
 @thorough_only
@@ -505,7 +505,7 @@ def test_a_job_that_cannot_open_its_files_says_which(cluster):
 def test_workers_that_no_node_is_large_enough_for_are_told_of(cluster, caplog):
     with flurm.Executor(cpus=64) as executor:
         future = executor.submit(int)
-        until(lambda: "as the cluster is set up: PartitionConfig" in caplog.text)
+        until(lambda: "with the cluster's current configuration: PartitionConfig" in caplog.text)
         assert future.cancel()
 
 

@@ -33,11 +33,11 @@ def test_it_stays_of_its_cluster_where_another_is_the_nearest(pickled, tmp_path,
 
 def test_it_is_refused_where_its_file_is_of_another_cluster_by_now(pickled, tmp_path):
     a_file(tmp_path, "two").replace(tmp_path / "one" / "flurm.toml")
-    with pytest.raises(flurm.Unreachable, match=r"of cluster one .* not found here: the nearest one is two"):
+    with pytest.raises(flurm.Unreachable, match=r"its cluster one .* not found: the default cluster is two"):
         pickle.loads(pickled)
 
 
 def test_it_is_refused_on_the_loopback_of_another_machine(pickled, monkeypatch):
     monkeypatch.setattr(socket, "gethostname", lambda: "laptop")
-    with pytest.raises(flurm.Unreachable, match="of laptop"):
+    with pytest.raises(flurm.Unreachable, match="on laptop"):
         pickle.loads(pickled)

@@ -28,9 +28,9 @@ def test_it_takes_a_further_node_that_says_where_it_is(tmp_path):
 @pytest.mark.parametrize(
     ("toml", "said"),
     [
-        ('slurmctld_port = 6817\nstate_dir = "here"', "has its own slurmctld_port, state_dir"),
-        ("[flurm]\nmin_job_age = 3", r"the lines below \[flurm\]: .*at line 1,"),
-        ('[[flurm.nodes]]\nname = "big"', "a further node needs address"),
+        ('slurmctld_port = 6817\nstate_dir = "here"', "sets its own slurmctld_port, state_dir"),
+        ("[flurm]\nmin_job_age = 3", r"TOML lines for the \[flurm\] table: .*at line 1,"),
+        ('[[flurm.nodes]]\nname = "big"', "an additional node needs address"),
     ],
 )
 def test_what_it_cannot_have_is_refused_by_name(tmp_path, toml, said):

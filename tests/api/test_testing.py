@@ -55,7 +55,7 @@ def test_nothing_is_left_of_the_cluster_of_a_program_that_is_killed(tmp_path):
     [
         ({"toml": "min_job_ag = 1"}, flurm.Error, "did you mean min_job_age"),
         ({"mem": "lots"}, flurm.Error, "lots"),
-        ({"cores": 2}, TypeError, "it has nodes, cpus"),
+        ({"cores": 2}, TypeError, "the options are nodes, cpus"),
     ],
 )
 def test_a_cluster_that_cannot_be_says_why(shape, error, said):

@@ -43,7 +43,7 @@ def test_every_name_is_offered_and_in_the_manual():
     fields = [each.name for record in (flurm.JobInfo, flurm.NodeInfo) for each in dataclasses.fields(record)]
     methods = [name for name in vars(flurm.Job) if not name.startswith("_")]
     assert [
-        name for name in (*flurm.api.__all__, *fields, *methods) if not re.search(rf"[`.]{name}\b", manual.TEXT)
+        name for name in (*flurm.api.__all__, *fields, *methods) if not re.search(rf"[`.]{name}\b", manual.REFERENCE)
     ] == []
     with pytest.raises(AttributeError, match="no attribute 'sumbit'"):
         flurm.sumbit  # noqa: B018
@@ -93,15 +93,15 @@ def test_the_two_passes_of_an_hour_that_comes_twice_are_told_apart():
         ("true", {"error": subprocess.STDOUT}, TypeError, "error=-2: expected a path"),
         ("true", {"output": subprocess.DEVNULL}, TypeError, "output=-3: expected a path"),
         ("true", {"cores": 2}, TypeError, "did you mean 'cpus'"),
-        (["train", ["--rate", "1"]], {}, TypeError, "a word of a command"),
-        (["train", None], {}, TypeError, "a word of a command"),
+        (["train", ["--rate", "1"]], {}, TypeError, "a command argument"),
+        (["train", None], {}, TypeError, "a command argument"),
         ("true", {"mem": 1, "mem_mb": 2}, TypeError, "twice"),
         ("true", {"mem": 1, "mem_per_cpu": 2}, ValueError, "mutually exclusive"),
         ("true", {"cpus": 0}, ValueError, "Invalid numeric value"),
         ("true", {"cpus": 1.5}, TypeError, "whole number"),
         ("true", {"cpus": True}, TypeError, "whole number"),
         ("true", {"hold": "no"}, TypeError, "True or False"),
-        ("true", {"time": timedelta()}, ValueError, "a time to come"),
+        ("true", {"time": timedelta()}, ValueError, "a positive duration"),
         ("true", {"array": []}, ValueError, "empty"),
         ("true", {"name": "a\0b"}, ValueError, "zero byte"),
         (" ", {}, ValueError, "empty"),
@@ -109,7 +109,7 @@ def test_the_two_passes_of_an_hour_that_comes_twice_are_told_apart():
         (print, {}, TypeError, "flurm.map"),
         ("#!/bin/sh\r\ntrue\r\n", {}, ValueError, "DOS line breaks"),
         ("#!/bin/sh\r#SBATCH -n2\rtrue\r", {}, ValueError, "DOS line breaks"),
-        ("\ufeff#!/bin/sh\ntrue\n", {}, ValueError, "begins with #!"),
+        ("\ufeff#!/bin/sh\ntrue\n", {}, ValueError, "must begin with a line such as #!"),
         ("#!/bin/sh\n#SBATCH --nonsense\n", {}, ValueError, "^unrecognized option '--nonsense'$"),
         ("#!/bin/sh\n#SBATCH --test-only\n", {}, ValueError, "--test-only"),
         ("#!/bin/sh\n#SBATCH -n1\n#SBATCH hetjob\n#SBATCH -n2\n", {}, ValueError, "heterogeneous"),
@@ -123,7 +123,11 @@ def test_what_makes_no_sense_is_refused_before_anything_is_sent(command, options
 
 @pytest.mark.parametrize(
     ("options", "said"),
-    [({"max_workers": 0}, "1 or more"), ({"max_workers": 2, "ntasks": 2}, "one job"), ({"array": "1-2"}, "no array")],
+    [
+        ({"max_workers": 0}, "1 or more"),
+        ({"max_workers": 2, "ntasks": 2}, "cannot be combined with ntasks"),
+        ({"array": "1-2"}, "does not accept the array option"),
+    ],
 )
 def test_an_executor_refuses_what_it_cannot_honour(options, said):
     with pytest.raises(ValueError, match=said):
@@ -304,7 +308,9 @@ def test_a_shape_of_the_wrong_type_is_named(keyword, value):
         pass
 
 
-@pytest.mark.parametrize(("keyword", "first"), [("begin", "a datetime"), ("time", "a timedelta"), ("nodes", "a text")])
+@pytest.mark.parametrize(
+    ("keyword", "first"), [("begin", "a datetime"), ("time", "a timedelta"), ("nodes", "a string")]
+)
 def test_a_value_of_the_wrong_type_is_told_the_right_ones(keyword, first):
     with pytest.raises(TypeError, match=f"expected {first}"):
         given({keyword: datetime.now(UTC).date()})

@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from flurm.bridge import rpcs_page
 from flurm.bridge.requests import TABLE, By, Refused
 from protocol.codec import body_class, decode_body, encode_body
 from protocol.constants import MessageType
@@ -39,11 +38,6 @@ def test_what_stores_contents_changes_something_and_describes_jobs():
     stored = {number for number, row in TABLE.items() if row.stores}
     assert {TABLE[number].by for number in stored} == {By.IN_CHARGE}
     assert {body_class(number) for number in stored} >= {JobDescription}
-
-
-def test_the_page_of_requests_is_current():
-    page = (ROOT / "docs/rpcs.md").read_text()
-    assert page == rpcs_page.page(), "python -m flurm.bridge.rpcs_page > docs/rpcs.md"
 
 
 def test_srun_in_a_job_that_has_just_started_is_not_answered_by_a_controller_that_is_a_moment_late():

@@ -21,7 +21,7 @@ from tests.rest.served import OTHER, SLURM, SLURMDB, USER, submission
 
 SUBMIT = f"{SLURM}/job/submit"
 YAML = {"Content-Type": "application/yaml"}
-DOCS = (Path(__file__).parents[2] / "docs/rest.md").read_text()
+DOCS = (Path(__file__).parents[2] / "docs/user-guide/rest-api.md").read_text()
 
 
 def said(answer) -> tuple[int, str]:

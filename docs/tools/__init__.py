@@ -1,0 +1,1 @@
+"""Tools that generate the reference pages (`make reference`) and build the site (`make docs`)."""

@@ -1,0 +1,62 @@
+"""Generator of the command reference, from the same records as the man pages."""
+
+import inspect
+import re
+from collections.abc import Iterable, Iterator
+
+from docs.tools.formatting import code_block, escape, page
+from flurm.cli import flurmd, slurmdbd
+from flurm.cli.catalogue import Entry, Option, entry_of, options_of
+from flurm.cli.main import CLIENT_COMMANDS, COMMAND_GROUPS, DAEMON_COMMANDS
+
+PAGE = "cli.md"
+_INTRODUCTION = """\
+# Commands
+
+FLURM installs three programs: `flurm`, the node daemon [`flurmd`](#flurmd) and the accounting daemon
+[`flurmdbd`](#flurmdbd). Every command accepts `--help`, and `flurm man-pages` installs a man page for each subcommand
+of `flurm`."""
+
+
+def render() -> str:
+    """Return the page, with the commands grouped as in `flurm --help`."""
+    blocks = [_INTRODUCTION, "## flurm", *_description(entry_of())]
+    for heading, names in {**COMMAND_GROUPS, "Slurm-compatible commands": CLIENT_COMMANDS}.items():
+        blocks += [f"## {heading}", *_commands(names)]
+    blocks += ["## Daemons", "### flurmd", code_block("flurmd [OPTIONS]")]
+    blocks += [*_paragraphs(inspect.cleandoc(flurmd.main.help or "")), _options(options_of(flurmd.main))]
+    blocks += ["### flurmdbd", code_block(slurmdbd.USAGE.replace("Usage: slurmdbd", "flurmdbd"))]
+    return page("flurm/cli", [*blocks, *_commands(DAEMON_COMMANDS)])
+
+
+def _commands(names: Iterable[str], parent: tuple[str, ...] = ()) -> Iterator[str]:
+    for name in names:
+        entry = entry_of(*parent, name)
+        yield f"{'####' if parent else '###'} flurm {' '.join(entry.path)}"
+        yield from _description(entry)
+        yield from _commands(entry.commands, entry.path)
+
+
+def _description(entry: Entry) -> Iterator[str]:
+    yield code_block(" ".join(("flurm", *entry.path, "[OPTIONS]", entry.operands)))
+    yield from _paragraphs(entry.text)
+    yield _options(entry.options)
+
+
+def _paragraphs(text: str) -> Iterator[str]:
+    for paragraph in re.split(r"\n\s*\n", text):
+        # click marks a preformatted paragraph with a backspace character.
+        if example := re.fullmatch("\b\n(Examples?:)\n(.*)", paragraph, re.DOTALL):
+            yield from (example[1], code_block(example[2], "sh"))
+        elif paragraph.startswith("\b"):
+            yield code_block(paragraph.removeprefix("\b"))
+        else:
+            yield escape(paragraph)
+
+
+def _options(options: Iterable[Option]) -> str:
+    return "\n".join(
+        f"- `{option.spelled.strip()}`" + (f": {escape(' '.join(option.help.split()))}" if option.help else "")
+        for option in options
+        if "--help" not in option.names
+    )

@@ -1,0 +1,129 @@
+# Zensical's configuration, in the MkDocs format. build_site.py copies it next to a copy of the pages.
+site_name: FLURM
+site_description: A fault-tolerant, Slurm-compatible workload manager
+
+theme:
+  font: false  # use system fonts instead of downloading web fonts
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: {icon: lucide/sun, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: {icon: lucide/moon, name: Switch to light mode}
+
+plugins:
+  - search
+  - offline  # lets a browser open the site from disk, without a web server
+
+validation:
+  invalid_links: true
+  invalid_link_anchors: true
+
+# Enable only syntax that GitHub renders too.
+markdown_extensions:
+  - tables
+  - toc: {permalink: true}
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:
+        - {name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format ""}
+
+nav:
+  - Home: index.md
+  - Getting started:
+      - getting-started/install.md
+      - getting-started/first-jobs.md
+      - getting-started/concepts.md
+      - getting-started/three-controllers.md
+      - getting-started/slurm-compatibility.md
+      - getting-started/faq.md
+  - User guide:
+      - user-guide/batch-jobs.md
+      - user-guide/interactive-jobs.md
+      - user-guide/gpus.md
+      - user-guide/pending-jobs.md
+      - user-guide/web-ui.md
+      - user-guide/python.md
+      - user-guide/rest-api.md
+  - Administration:
+      - Setup:
+          - administration/configuration.md
+          - administration/deployment.md
+          - administration/migrating-from-slurm.md
+          - administration/high-availability.md
+      - Nodes:
+          - administration/compute-nodes.md
+          - administration/resources.md
+          - administration/dynamic-nodes.md
+          - administration/power-saving.md
+      - Operations:
+          - administration/monitoring.md
+          - administration/troubleshooting.md
+          - administration/upgrading.md
+          - administration/backup-and-restore.md
+          - administration/storage.md
+          - administration/console.md
+      - Security:
+          - administration/security.md
+          - administration/tls.md
+          - administration/munge.md
+          - administration/pam-slurm-adopt.md
+      - Policies and usage:
+          - administration/scheduling.md
+          - administration/accounting.md
+          - administration/flurmdbd.md
+      - Scripts and plugins:
+          - administration/prolog-and-epilog.md
+          - administration/job-submit-plugins.md
+          - administration/spank.md
+          - administration/burst-buffers.md
+      - Multiple clusters:
+          - administration/multi-cluster.md
+          - administration/federation.md
+  - Reference:
+      - reference/cli.md
+      - reference/python-api.md
+      - reference/flurm-toml.md
+      - reference/slurm-conf.md
+      - reference/metrics.md
+      - reference/rpcs.md
+  - Internals:
+      - internals/architecture.md
+      - internals/storage-formats.md
+      - internals/wire-protocol.md
+      - internals/actor-runtime.md
+      - internals/otp-conformance.md
+      - internals/simulation.md
+      - internals/tla-specs.md
+      - internals/benchmarks.md
+      - internals/dependencies.md
+      - internals/contributing.md
+      - Design decisions:
+          - decisions/README.md
+          - decisions/001-msgspec-records.md
+          - decisions/002-job-id-assignment.md
+          - decisions/003-connection-handling.md
+          - decisions/004-embedded-node-process.md
+          - decisions/005-actor-communication.md
+          - decisions/006-state-machine-exceptions.md
+          - decisions/007-greenlet-simulator.md
+          - decisions/008-munge-socket.md
+          - decisions/009-commit-after-local-sync.md
+          - decisions/010-consensus-gen-server.md
+          - decisions/011-controller-scripts.md
+          - decisions/012-stored-data-compatibility.md
+          - decisions/013-step-management.md
+          - decisions/014-accounting-history.md
+          - decisions/015-deterministic-priorities.md
+          - decisions/016-package-nesting.md
+          - decisions/017-optional-c-extension.md
+          - decisions/018-shared-dispatcher-thread.md
+          - decisions/019-incremental-scheduling.md
+          - decisions/020-job-listing-cache.md
+          - decisions/021-short-job-overhead.md
+          - decisions/022-federation-job-lock.md
+          - decisions/023-state-digests.md
+          - decisions/024-storage-identity.md
+  - Changelog: changelog.md

@@ -1,0 +1,48 @@
+"""Generator of the RPC reference, from the controller's request table."""
+
+import errno
+
+from docs.tools.formatting import page
+from flurm.bridge.requests import TABLE, Refused, Request
+from flurm.bridge.rights import in_words
+from flurm.config.reference.markdown import render_table
+from protocol.constants import MessageType
+from protocol.errno import Errno
+
+PAGE = "rpcs.md"
+_INTRODUCTION = """\
+# Controller RPCs
+
+This page lists every remote procedure call (RPC) that `slurmctld` serves in Slurm 22.05 to 26.05, and how a FLURM
+controller handles it. The controller answers any other message type with `EINVAL`.
+
+In the table, operators and administrators are the users with that `AdminLevel` in accounting. Root and `SlurmUser` are
+always administrators, and administrators have all the rights of operators.
+
+A client may send any RPC to any controller. A controller that cannot answer an RPC itself forwards it to the leader.
+An answer from a follower can be slightly out of date.
+
+## Requests"""
+_EXTENSIONS = """\
+## FLURM extensions
+
+- `REQUEST_FORWARD_DATA`, when sent to a controller, logs the sender out of a web UI session.
+- `REQUEST_JOB_INFO_SINGLE` accepts the additional show flag `0x8000`. With it, the reply for a job array includes a
+    record with job ID 0, which lists the tasks that were cancelled before they had job records of their own."""
+
+
+def render() -> str:
+    """Return the page, with the requests ordered by message type number."""
+    rows = (
+        (str(number), f"`{MessageType(number).name}`", in_words(request.right), request.by, _status(request))
+        for number, request in sorted(TABLE.items())
+    )
+    table = render_table(("Number", "Request", "Allowed callers", "Answered by", "Status"), rows)
+    return page("flurm/bridge/requests.py", [_INTRODUCTION, table, _EXTENSIONS])
+
+
+def _status(request: Request) -> str:
+    if not isinstance(request.function, Refused):
+        return "supported"
+    code, reason = request.function.code, request.function.reason
+    return f"rejected with `{code.name if isinstance(code, Errno) else errno.errorcode[code]}`: {reason}"
