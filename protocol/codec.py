@@ -57,10 +57,10 @@ def encode_body(msg_type: int, record: Record | None, version: int) -> bytes:
     expected = _body_class(msg_type, version, EncodeError)
     if expected is None:
         if record is not None:
-            raise EncodeError(message_name(msg_type), reason="has an empty body")
+            raise EncodeError(message_name(msg_type), reason="this message type must have an empty body")
         return b""
     if not isinstance(record, expected):
-        reason = f"takes a {expected.__name__}, not a {type(record).__name__}"
+        reason = f"expected a {expected.__name__} record, found {type(record).__name__}"
         raise EncodeError(message_name(msg_type), reason=reason)
     return _pack(msg_type, record, version)
 
@@ -70,7 +70,7 @@ def decode_body(msg_type: int, data: bytes | memoryview, version: int, *, traili
     DecodeError."""
     record, end = decode_body_at(msg_type, data, 0, version)
     if end != len(data) and not trailing:
-        reason = f"{len(data) - end} bytes behind the layout of {versions.name(version)}"
+        reason = f"{len(data) - end} unexpected trailing bytes for protocol version {versions.name(version)}"
         raise DecodeError(message_name(msg_type), "", end, reason)
     return record
 
@@ -96,7 +96,7 @@ def unpack(record: type[_R], data: bytes | memoryview, version: int) -> _R:
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
     value, end = _unpack(None, record, bytes(data), 0, version)
     if end != len(data):
-        raise DecodeError(record.__name__, "", end, f"{len(data) - end} bytes behind the layout")
+        raise DecodeError(record.__name__, "", end, f"{len(data) - end} unexpected trailing bytes")
     return value
 
 
@@ -146,7 +146,7 @@ def _name(msg_type: int | None, record: type[Record]) -> str:
 
 def _reason(error: BaseException) -> str:
     if isinstance(error, StructError | IndexError):
-        return "the body ends too early"
+        return "the message body is truncated"
     return str(error)
 
 
@@ -154,8 +154,8 @@ def _body_class(msg_type: int, version: int, error: type[DecodeError] | type[Enc
     if not versions.is_supported(version):
         raise error(message_name(msg_type), reason=f"unknown protocol version {versions.name(version)}")
     if msg_type not in BODIES:
-        raise error(message_name(msg_type), reason="has no layout")
+        raise error(message_name(msg_type), reason="this message type has no layout defined")
     bounds = MESSAGE_BOUNDS.get(msg_type)
     if bounds is not None and not bounds[0] <= version <= bounds[1]:
-        raise error(message_name(msg_type), reason=f"does not exist in {versions.name(version)}")
+        raise error(message_name(msg_type), reason=f"this message type does not exist in {versions.name(version)}")
     return BODIES[msg_type]

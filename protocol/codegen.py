@@ -288,7 +288,7 @@ class UnpackWriter(Writer):
         self.put("if _n:")
         self.put("    _e = _o + _n")
         self.put("    if _d[_e - 1]:", served)
-        self.put("        raise ValueError('text without a terminating zero')", served)
+        self.put("        raise ValueError('the string is not NUL-terminated')", served)
         self.put(f"    {target} = _d[_o:_e - 1].decode('utf-8', 'surrogateescape')", served)
         self.put("    _o = _e")
         self.put("else:")
@@ -300,7 +300,7 @@ class UnpackWriter(Writer):
         self.put("(_n,) = _u32(_d, _o)", served)
         self.put("_o += 4")
         self.put("if _n > _len(_d) - _o:")
-        self.put("    raise ValueError(f'{_n} bytes announced, {_len(_d) - _o} left')", served)
+        self.put("    raise ValueError(f'declared length is {_n} bytes, but only {_len(_d) - _o} remain')", served)
         self.put(f"{target} = _d[_o:_o + _n]")
         self.put("_o += _n")
 
@@ -346,7 +346,7 @@ class UnpackWriter(Writer):
     def _elements(self, target: str, of: WireType, served: str, absent: str | None = None) -> None:
         """Read `_n` elements into a list."""
         if target == "_v":
-            raise SchemaError(f"{self.record.__name__}.{served}: lists of lists are not spelled out, name a record")
+            raise SchemaError(f"{self.record.__name__}.{served}: nested lists are not supported; use a record")
         present = "_n"
         if absent:
             self.put(f"_f = _flags({self.expression(absent)})", served)
@@ -606,7 +606,7 @@ def _may_be_kept(field: Field) -> bool:
 def _count(count: int, smallest: int, data: bytes, offset: int) -> None:
     """Refuse a count that cannot be true before it is believed."""
     if count * smallest > len(data) - offset:
-        raise ValueError(f"{count} elements announced, {len(data) - offset} bytes left")
+        raise ValueError(f"declared count is {count} elements, but only {len(data) - offset} bytes remain")
 
 
 def _wrong_count(given: int, expected: int, name: str) -> None:

@@ -156,7 +156,7 @@ def _check(record: type[Record], entries: tuple[Entry, ...]) -> None:
     seen: set[str] = set()
     for name in names(entries):
         if name not in own:
-            raise SchemaError(f"{record.__name__}.WIRE has {name}, the record has not")
+            raise SchemaError(f"{record.__name__}.WIRE lists {name}, which is not a field of the record")
         if name in seen:
             raise SchemaError(f"{record.__name__}.WIRE has {name} twice in one version")
         seen.add(name)

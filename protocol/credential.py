@@ -124,19 +124,19 @@ def open_launch_credential(
     """
     if isinstance(key, MungeKey):
         if credential.token is not None:
-            raise MalformedCredential("a launch credential of auth/slurm, which is not used here")
+            raise MalformedCredential("the launch credential uses auth/slurm, which is not enabled on this host")
         signed = check_launch_credential(credential, version, key, now_s)
         check_reader(signed.uid, signed.uid_restriction, reader_uids)
         if signer_uids and signed.uid not in signer_uids:
-            raise ForgedCredential(f"a launch credential signed by uid {signed.uid}")
+            raise ForgedCredential(f"the launch credential was signed by untrusted uid {signed.uid}")
         return credential.credential
     claims = _open_token(credential.token, "launch", key, now_s, reader_uids)
     if not is_supported(claims.ver):
-        raise MalformedCredential(f"a launch credential of the unknown version {claims.ver:#x}")
+        raise MalformedCredential(f"the launch credential has unknown version {claims.ver:#x}")
     body = _body_in(claims)
     body.id = _identity(claims, body.id)
     if (claims.uid, claims.gid) != (body.id.uid, body.id.gid):
-        raise ForgedCredential("a launch credential that names two users")
+        raise ForgedCredential("the launch credential names two different users")
     return body
 
 
@@ -153,16 +153,16 @@ def open_sbcast_credential(
     for `open_launch_credential`."""
     if isinstance(key, MungeKey):
         if credential.token is not None:
-            raise MalformedCredential("an sbcast credential of auth/slurm, which is not used here")
+            raise MalformedCredential("the sbcast credential uses auth/slurm, which is not enabled on this host")
         signed = check_sbcast_credential(credential, version, key, now_s)
         check_reader(signed.uid, signed.uid_restriction, reader_uids)
         if signer_uids and signed.uid not in signer_uids:
-            raise ForgedCredential(f"an sbcast credential signed by uid {signed.uid}")
+            raise ForgedCredential(f"the sbcast credential was signed by untrusted uid {signed.uid}")
         return credential
     claims = _open_token(credential.token, "sbcast", key, now_s, reader_uids)
     told = claims.sbcast
     if told is None:
-        raise MalformedCredential("an sbcast token that does not say what it is for")
+        raise MalformedCredential("the sbcast token is missing its sbcast claims")
     step = StepId(sluid_number(told.sluid), told.job_id, told.step_id, NO_VAL)
     return SbcastCredential(
         step=step, id=_identity(claims, UserIdentity()), ctime=claims.iat, expiration=claims.exp, job_id=told.job_id,
@@ -198,14 +198,14 @@ def open_net_credential(
         claims = _open_token(text, "net", key, now_s, reader_uids)
         maker_uid, payload, version, claim = claims.uid, claims.data, claims.ver, claims.netcred or claims.net
     if maker_uid not in signer_uids:
-        raise ForgedCredential(f"node addresses signed by uid {maker_uid}")
+        raise ForgedCredential(f"the node addresses were signed by untrusted uid {maker_uid}")
     try:
         if claim is None:
             return unpack(NodeAliasAddrs, payload, version)
         node_list, addresses = claim.decode()
         return NodeAliasAddrs(addresses, len(addresses), node_list)
     except (DecodeError, ValueError) as error:
-        raise MalformedCredential(f"node addresses that cannot be read: {error}") from error
+        raise MalformedCredential(f"cannot decode the node addresses: {error}") from error
 
 
 def io_key(credential: LaunchCredential) -> bytes | str | None:
@@ -224,7 +224,7 @@ def _token(
     **more: object,
 ) -> str:
     if version <= Version.V23_02:
-        raise EncodeError(f"{context} credential", reason="auth/slurm exists from 23.11 on")
+        raise EncodeError(f"{context} credential", reason="auth/slurm requires Slurm 23.11 or newer")
     named = {name or str(gid): gid for name, gid in zip(identity.gr_names, identity.gids, strict=False)}
     # Always include the identity, even an empty one: flurmd takes a broadcast's uid from it, and defaults to root.
     who = TokenIdentity(
@@ -237,7 +237,7 @@ def _token(
 
 def _open_token(text: str | None, context: str, key: TokenKey, now_s: float, reader_uids: Collection[int]) -> Claims:
     if text is None:
-        raise MalformedCredential(f"a {context} credential without a token")
+        raise MalformedCredential(f"the {context} credential has no token")
     return check_token(key, text, now_s, contexts=(context,), reader_uids=reader_uids, limit=MAX_LAUNCH_TOKEN)
 
 
@@ -250,7 +250,7 @@ def _body_in(claims: Claims) -> CredentialBody:
             return unpack(CredentialBody, claims.data, version)
         except DecodeError as error:
             errors.append(error)
-    raise MalformedCredential(f"a launch credential that cannot be read: {errors[0]}")
+    raise MalformedCredential(f"cannot decode the launch credential: {errors[0]}")
 
 
 def _identity(claims: Claims, otherwise: UserIdentity) -> UserIdentity:
@@ -285,7 +285,7 @@ def sluid_number(text: str | None) -> int:
     number = 0
     for digit in (text or "")[1:]:
         if digit not in _BASE32:
-            raise MalformedCredential(f"an sbcast token with the unique id {text!r}")
+            raise MalformedCredential(f"the sbcast token has an invalid unique id {text!r}")
         number = number << 5 | _BASE32.index(digit)
     return number & 0xFFFFFFFFFFFFFFFF
 
@@ -296,10 +296,10 @@ def _check(
     if isinstance(signature, bytes):
         signature = signature.rstrip(b"\0").decode("ascii", "replace")
     if not signature:
-        raise MalformedCredential("a launch credential without a signature")
+        raise MalformedCredential("the launch credential has no signature")
     signed = unseal(key, signature, now_s=now_s, reader_uid=reader_uid)
     if signed.payload != payload:
-        raise ForgedCredential("the signature belongs to another launch credential")
+        raise ForgedCredential("the signature does not match the launch credential")
     return signed
 
 

@@ -72,7 +72,7 @@ def describe_partial(error: BaseException, version: int, name: str = "body") -> 
             node = inner = child
         else:
             assert inner.children is not None
-            child = Node("...", f"{record.__name__}, the one that cannot be read", None, [])
+            child = Node("...", f"{record.__name__} (decoding failed here)", None, [])
             inner.children.append(child)
             inner = child
         assert child.children is not None
@@ -114,7 +114,7 @@ def _inner(record: Record, version: int) -> list[Node]:
         else:
             return []
     except DecodeError as error:
-        return [Node("inside", f"cannot be read: {error}")]
+        return [Node("inside", f"cannot be decoded: {error}")]
     inner = [describe(one.record, version, f"{message_name(one.number, version)} ({one.number})") for one in found]
     return [Node("inside", f"{len(inner)} messages", None, inner, True)]
 

@@ -100,7 +100,7 @@ def _header(frame: Frame) -> Node:
         text = f"{forward.count} nodes ({forward.nodes}), timeout {forward.timeout_ms} ms, width {forward.tree_width}"
         children.append(Node("forward", text, value))
     for item in frame.ret_list:
-        name = f"answer of {item.node_name}"
+        name = f"reply from {item.node_name}"
         node = describe(item.body, frame.version, name)
         node.text = f"{message_name(item.msg_type)}, error {item.error}"
         children.append(node)
@@ -163,11 +163,11 @@ def _hash(frame: Frame, payload: bytes) -> Node:
         return Node("body_hash", "none", None)
     if payload[0] == HASH_NONE:
         good = payload[1:] in (number.to_bytes(2, "big"), number.to_bytes(2, "little"))
-        return Node("body_hash", f"message number alone, {'ok' if good else 'of another message'}", good)
+        return Node("body_hash", f"message type only, {'ok' if good else 'does not match the message'}", good)
     if payload[0] != HASH_K12:
-        return Node("body_hash", f"type {payload[0]}, not known here", None)
+        return Node("body_hash", f"unknown hash type {payload[0]}", None)
     good = hmac.compare_digest(payload[1:], body_digest(number, frame.body))
-    return Node("body_hash", f"k12, {'ok' if good else 'of another body'}", good)
+    return Node("body_hash", f"k12, {'ok' if good else 'does not match the body'}", good)
 
 
 def _unbase64(text: str) -> bytes:

@@ -28,4 +28,4 @@ class EncodeError(ProtocolError):
 
     def __init__(self, message: str, field: str = "", reason: str = "") -> None:
         self.message, self.field, self.reason = message, field, reason
-        super().__init__(f"{message}{'.' if field else ''}{field}: {reason or 'cannot be written'}")
+        super().__init__(f"{message}{'.' if field else ''}{field}: {reason or 'cannot be encoded'}")

@@ -162,7 +162,9 @@ class FanOut:
         self._is_relay = itself is not None
         self._nodes = [name for name in dict.fromkeys(nodes) if name != itself]
         if len(self._nodes) > MAX_NODES:
-            raise ValueError(f"a request for {len(self._nodes)} nodes: more than {MAX_NODES} do not fit in a header")
+            raise ValueError(
+                f"cannot forward a request to {len(self._nodes)} nodes: a message header holds at most {MAX_NODES}"
+            )
         self._width = header.tree_width or DEFAULT_WIDTH
         self._timeout_ms = min(header.timeout_ms or DEFAULT_TIMEOUT_MS, longest_ms)
         self._deadline_s = 0.0

@@ -149,7 +149,9 @@ class FrameReader:
         if len(self._buffer) >= 4:
             (length,) = _LENGTH.unpack_from(self._buffer)
             if length > self.limit:
-                raise DecodeError("frame", "length", 0, f"{length} bytes are more than the limit of {self.limit}")
+                raise DecodeError(
+                    "frame", "length", 0, f"the message size of {length} bytes exceeds the limit of {self.limit}"
+                )
 
 
 def encode_frame(frame: Frame) -> bytes:
@@ -162,7 +164,9 @@ def frame_parts(frame: Frame) -> tuple[bytes, bytes]:
     if not versions.is_supported(frame.version):
         raise EncodeError("frame", "version", f"unknown protocol version {versions.name(frame.version)}")
     if (frame.auth is None) != bool(frame.flags & _NO_AUTH):
-        raise EncodeError("frame", "auth", "a frame has either a credential or the flag that says it has none")
+        raise EncodeError(
+            "frame", "auth", "a frame must have either a credential or the no-authentication flag, but not both"
+        )
     out = bytearray(4)
     try:
         if (head := _usual_head(frame)) is not None:
@@ -189,9 +193,9 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
         if not frame.flags & _NO_AUTH:
             frame.auth, offset = _read_auth(data, offset)
     except StructError as error:
-        raise DecodeError("frame", "header", len(data), "the frame ends too early") from error
+        raise DecodeError("frame", "header", len(data), "the frame is truncated") from error
     if body_length != len(data) - offset:
-        reason = f"{body_length} bytes announced, {len(data) - offset} left"
+        reason = f"declared length is {body_length} bytes, but only {len(data) - offset} remain"
         raise DecodeError("frame", "body_length", offset, reason)
     frame.body = data[offset:]
     return frame
@@ -241,7 +245,9 @@ def _read_header(data: bytes, most_answers: int) -> tuple[Frame, int, int]:
     (count,) = _U16.unpack_from(data, offset)
     offset += 2
     if count > most_answers:
-        raise DecodeError("frame", "ret_list", offset - 2, f"a request with {count} answers")
+        raise DecodeError(
+            "frame", "ret_list", offset - 2, f"a request must not contain forwarded replies, found {count}"
+        )
     for index in range(count):
         item, offset = _read_ret(data, offset, version, f"ret_list[{index}].node_name")
         frame.ret_list.append(item)
@@ -328,9 +334,11 @@ def _read_text(data: bytes, offset: int, field: str) -> tuple[str | None, int]:
         return None, offset
     end = offset + length
     if end > len(data):
-        raise DecodeError("frame", field, offset, f"{length} bytes announced, {len(data) - offset} left")
+        raise DecodeError(
+            "frame", field, offset, f"declared length is {length} bytes, but only {len(data) - offset} remain"
+        )
     if data[end - 1]:
-        raise DecodeError("frame", field, offset, "text without a terminating zero")
+        raise DecodeError("frame", field, offset, "the string is not NUL-terminated")
     return data[offset : end - 1].decode("utf-8", "surrogateescape"), end
 
 

@@ -201,7 +201,7 @@ def _separated(text: str, start: int, end: int) -> list[str]:
     """A stretch without opening bracket, cut at its separators."""
     stretch = text[start:end]
     if "]" in stretch:
-        raise HostlistError(f"a closing bracket too many {_place(text, start + stretch.index(']'))}")
+        raise HostlistError(f"unmatched closing bracket {_place(text, start + stretch.index(']'))}")
     for blank in _BLANK:
         stretch = stretch.replace(blank, ",")
     return stretch.split(",")
@@ -214,7 +214,7 @@ def _read_expression(text: str, prefix: str, opening: int) -> tuple[_Expression,
     while text[end : end + 1] == "[":
         closing = text.find("]", end)
         if closing < 0:
-            raise HostlistError(f"a bracket without its end {_place(text, end)}")
+            raise HostlistError(f"unmatched opening bracket {_place(text, end)}")
         parts.append(_read_group(text, end + 1, closing))
         if len(parts) > LONGEST_NAME:  # Each part adds a character, so the check below fails whatever follows.
             break
@@ -224,7 +224,7 @@ def _read_expression(text: str, prefix: str, opening: int) -> tuple[_Expression,
             parts.append(text[closing + 1 : end])
     expression = _Expression(parts)
     if expression.longest > LONGEST_NAME:
-        raise HostlistError(f"names of more than {LONGEST_NAME} characters {_place(text, start)}")
+        raise HostlistError(f"host name longer than {LONGEST_NAME} characters {_place(text, start)}")
     return expression, end
 
 
@@ -249,7 +249,7 @@ def _read_range(piece: str, text: str, start: int) -> _Range:
     if not (_is_number(low) and _is_number(high)):
         raise HostlistError(f"{_clip(piece)} is neither a number nor a range {_place(text, start)}")
     if int(high) < int(low):
-        raise HostlistError(f"the range {_clip(piece)} runs backwards {_place(text, start)}")
+        raise HostlistError(f"the range {_clip(piece)} is descending {_place(text, start)}")
     return int(low), int(high), len(first)
 
 

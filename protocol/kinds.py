@@ -109,7 +109,7 @@ def read(kind: str, data: bytes, version: int | None = None) -> Message:
     `version` is needed where the bytes do not say it: on persistent connections.
     """
     if kind not in KINDS:
-        raise Unreadable(f"no reader for messages of kind {kind!r}")
+        raise Unreadable(f"no decoder for messages of kind {kind!r}")
     return KINDS[kind].read(data, version)
 
 
@@ -130,13 +130,16 @@ def check(kind: str, data: bytes, version: int | None = None) -> Check:
     try:
         again = write(message)
     except ProtocolError as error:
-        return Check("failed", message.name, message.version, reason=f"cannot be written: {error}")
+        return Check("failed", message.name, message.version, reason=f"cannot be encoded: {error}")
     if again == data:
         return Check("exact", message.name, message.version)
     offset = next((at for at, pair in enumerate(zip(again, data, strict=False)) if pair[0] != pair[1]), None)
     offset = min(len(again), len(data)) if offset is None else offset
     field = _field_at(message, data, offset)
-    reason = f"recorded {data[offset : offset + 4].hex() or 'nothing'}, written {again[offset : offset + 4].hex()}"
+    reason = (
+        f"the recording has {data[offset : offset + 4].hex() or 'nothing'}, but re-encoding produced "
+        f"{again[offset : offset + 4].hex()}"
+    )
     return Check("differs", message.name, message.version, offset, field, reason)
 
 
@@ -178,7 +181,7 @@ def _read_frame(message: Message, data: bytes, start: int) -> Message:
     message.name, message.body = message_name(frame.msg_type, frame.version), frame.body
     message.body_offset = len(data) - len(frame.body)
     if not versions.is_supported(frame.version):
-        raise Unreadable(f"version {versions.name(frame.version)} is recognised, not read")
+        raise Unreadable(f"protocol version {versions.name(frame.version)} is recognised but not supported")
     _read_body(message)
     if wrong_length is not None:
         raise wrong_length
@@ -192,7 +195,7 @@ def _read_io_init(data: bytes, version: int | None) -> Message:
     if len(message.body) >= _U16.size:
         (message.version,) = _U16.unpack_from(message.body)
     if not versions.is_supported(message.version):
-        raise Unreadable(f"version {versions.name(message.version)} is not read")
+        raise Unreadable(f"protocol version {versions.name(message.version)} is not supported")
     return _read_record(message, IoInit)
 
 
@@ -204,7 +207,7 @@ def _read_io(data: bytes, version: int | None) -> Message:
     if packet.type in set(PacketType):
         message.name = packet_name(packet.type)
     if packet.length != len(packet.data):
-        reason = f"{packet.length} bytes announced, {len(packet.data)} there"
+        reason = f"declared length is {packet.length} bytes, found {len(packet.data)}"
         raise Fault(DecodeError("io", "length", IO_HEADER_SIZE - 4, reason), IO_HEADER_SIZE - 4, message)
     try:
         decode_packet(data)
@@ -231,12 +234,12 @@ def _with_true_length(data: bytes, body_start: int) -> Frame:
 def _read_persist(data: bytes, version: int | None) -> Message:
     message = Message("persist", version or 0)
     if len(data) < _PREFIX + _NUMBER:
-        raise Fault(DecodeError("persist", "number", 0, "a message without a number"), len(data), message)
+        raise Fault(DecodeError("persist", "number", 0, "the message type is missing"), len(data), message)
     (message.number,) = _U16.unpack_from(data, _PREFIX)
     message.name = message_name(message.number, message.version)
     message.body, message.body_offset = data[_PREFIX + _NUMBER :], _PREFIX + _NUMBER
     if version is None:
-        raise Unreadable("nothing tells the version of this persistent connection")
+        raise Unreadable("cannot determine the protocol version of this persistent connection")
     _read_body(message)
     _check_length(message, data)
     return message
@@ -245,7 +248,7 @@ def _read_persist(data: bytes, version: int | None) -> Message:
 def _read_body(message: Message) -> None:
     assert message.number is not None
     if message.number not in BODIES:
-        raise Unreadable(f"{message.name} has no layout here")
+        raise Unreadable(f"message type {message.name} has no layout defined")
     try:
         message.record = decode_body(message.number, message.body, message.version)
         _with_inner_written(message)
@@ -257,7 +260,7 @@ def _read_body(message: Message) -> None:
 def _check_length(message: Message, data: bytes) -> None:
     announced = _U32.unpack_from(data)[0] if len(data) >= _PREFIX else None
     if announced != len(data) - _PREFIX:
-        reason = f"{announced} bytes announced, {max(len(data) - _PREFIX, 0)} there"
+        reason = f"declared length is {announced} bytes, found {max(len(data) - _PREFIX, 0)}"
         raise Fault(DecodeError("frame", "length", 0, reason), 0, message)
 
 

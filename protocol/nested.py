@@ -58,7 +58,7 @@ def relayed(relay: DbdRelay, version: int) -> Message:
     except DecodeError as error:
         raise DecodeError("REQUEST_DBD_RELAY", "data", 2, error.reason) from error
     if number != relay.msg_type:
-        reason = f"{message_name(number)} inside, {message_name(relay.msg_type)} announced"
+        reason = f"the nested message is {message_name(number)}, but was declared as {message_name(relay.msg_type)}"
         raise DecodeError("REQUEST_DBD_RELAY", "data", 2, reason)
     return Message(number, decode_body_at(number, relay.data, _U16.size, version)[0])
 
@@ -75,7 +75,7 @@ def _unpack(item: bytes, version: int) -> Message:
 
 def _number(item: bytes) -> int:
     if len(item) < _U16.size:
-        raise DecodeError("", "number", 0, "a message without a number")
+        raise DecodeError("", "number", 0, "the message type is missing")
     number: int = _U16.unpack_from(item)[0]
     if number not in _NUMBERS:
         raise DecodeError("", "number", 0, f"{message_name(number)} cannot be inside another message")

@@ -119,7 +119,7 @@ class _Connection:
         if self.left:
             return
         if self.state in (State.CLOSED, State.FAILED) and data:
-            raise DecodeError("persist", "", None, f"{len(data)} bytes after the end")
+            raise DecodeError("persist", "", None, f"received {len(data)} bytes after the connection was closed")
         with self._failing():
             self._reader.feed(data)
 
@@ -128,7 +128,7 @@ class _Connection:
         missing = self._reader.missing if self._reader.pending and not self.left else 0
         self.state = State.FAILED if missing else State.CLOSED
         if missing:
-            raise DecodeError("persist", "length", 0, f"the stream ends {missing} bytes too early")
+            raise DecodeError("persist", "length", 0, f"the stream is truncated: {missing} bytes are missing")
 
     @contextmanager
     def _failing(self) -> Iterator[None]:
@@ -153,10 +153,10 @@ class _Connection:
             if data is None:
                 return None
             if len(data) < 2:
-                raise DecodeError("persist", "number", 0, "a message without a number")
+                raise DecodeError("persist", "number", 0, "the message type is missing")
             (number,) = _U16.unpack_from(data)
             if self.form is Form.ACCOUNTING and number not in _DBD_NUMBERS and self.state is State.OPEN:
-                raise DecodeError("persist", "number", 0, f"{message_name(number)} is no accounting message")
+                raise DecodeError("persist", "number", 0, f"{message_name(number)} is not an accounting message")
             return number, data[2:]
 
     def _packed(self, number: int, record: Record | bytearray | None, version: int) -> bytes:
@@ -232,7 +232,9 @@ class PersistClient(_Connection):
             return self._opened(number, body)
         if not self.waiting:
             with self._failing():
-                raise DecodeError("persist", "number", 0, f"{message_name(number)} answers nothing")
+                raise DecodeError(
+                    "persist", "number", 0, f"unexpected reply {message_name(number)}: no request is outstanding"
+                )
         assert self.version is not None
         request = self.waiting.popleft()
         return Answer(request, number, decode_body(number, body, self.version))
@@ -240,14 +242,14 @@ class PersistClient(_Connection):
     def _opened(self, number: int, body: bytes) -> Opened | Refused:
         with self._failing():
             if number != MessageType.PERSIST_RC:
-                raise DecodeError("persist", "number", 0, f"{message_name(number)} instead of PERSIST_RC")
+                raise DecodeError("persist", "number", 0, f"expected PERSIST_RC, received {message_name(number)}")
             reply = decode_body(number, body, self._opening_version)
             assert isinstance(reply, PersistReply)
             if reply.rc:
                 self.state = State.CLOSED
                 return Refused(reply)
             if not versions.is_supported(reply.ret_info) or reply.ret_info > self.newest:
-                reason = f"version {versions.name(reply.ret_info)} was not offered"
+                reason = f"the server chose protocol version {versions.name(reply.ret_info)}, which was not offered"
                 raise DecodeError("PERSIST_RC", "ret_info", len(body) - 2, reason)
             version = Version(reply.ret_info)
             self._open(version)
@@ -272,7 +274,9 @@ class PersistServer(_Connection):
         self._need(State.IDLE)
         with self._failing():
             if frame.msg_type not in _INITS:
-                raise DecodeError("persist", "number", 0, f"{message_name(frame.msg_type)} opens no connection")
+                raise DecodeError(
+                    "persist", "number", 0, f"{message_name(frame.msg_type)} cannot open a persistent connection"
+                )
             self._init_number = frame.msg_type
             readable = max(frame.version, versions.OLDEST)
             init = decode_body(frame.msg_type, frame.body, readable, trailing=True)
@@ -290,7 +294,7 @@ class PersistServer(_Connection):
         """Do not take the connection; also the last word after an opening that made no sense. A sibling is told the
         `version` all the same: one of 22.05 makes its next try in whatever stands there."""
         if self.version is not None:
-            raise PersistError("the connection was accepted before")
+            raise PersistError("the connection was already accepted")
         self._need(State.OPENING, State.FAILED)
         self.state = State.CLOSED
         return self._reply(PersistReply(comment, flags, rc, version or self._init_number))
@@ -299,7 +303,7 @@ class PersistServer(_Connection):
         """The answer to the oldest request without one: a record, or its bytes. Raises EncodeError."""
         self._need(State.OPEN, State.CLOSED)
         if not self.waiting or self.version is None:
-            raise PersistError(f"{message_name(number)} answers nothing")
+            raise PersistError(f"unexpected reply {message_name(number)}: no request is outstanding")
         data = self._packed(number, record, self.version)
         self.waiting.popleft()
         return data
@@ -341,10 +345,12 @@ class PersistServer(_Connection):
         number, rest = message
         with self._failing():
             if number not in _INITS:
-                raise DecodeError("persist", "number", 0, f"{message_name(number)} opens no connection")
+                raise DecodeError("persist", "number", 0, f"{message_name(number)} cannot open a persistent connection")
             opening = self.receive_init(decode_frame(rest))
             if opening.frame.msg_type != number:
-                raise DecodeError("persist", "number", 0, f"the frame behind it is {opening.frame.msg_type}")
+                raise DecodeError(
+                    "persist", "number", 0, f"the enclosed frame has a different message type, {opening.frame.msg_type}"
+                )
             return opening
 
     def _reply(self, reply: PersistReply) -> bytes:

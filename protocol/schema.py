@@ -303,7 +303,7 @@ def message(*numbers: MessageType | DbdMessageType) -> Callable[[_R], _R]:
 
     def register(record: _R) -> _R:
         for number in numbers:
-            assert number not in BODIES, f"{number!r} has two bodies"
+            assert number not in BODIES, f"message type {number!r} has two bodies defined"
             BODIES[number] = record
         return record
 
@@ -313,5 +313,5 @@ def message(*numbers: MessageType | DbdMessageType) -> Callable[[_R], _R]:
 def empty(numbers: Iterable[MessageType | DbdMessageType]) -> None:
     """Declare messages whose body has no bytes."""
     for number in numbers:
-        assert number not in BODIES, f"{number!r} has two bodies"
+        assert number not in BODIES, f"message type {number!r} has two bodies defined"
         BODIES[number] = None

@@ -55,7 +55,7 @@ def pack_item(item: Item, version: int) -> BufferItem:
 def unpack_item(item: BufferItem, version: int) -> Item:
     """The message in it. Raises DecodeError."""
     if len(item.data) < _NUMBER.size:
-        raise DecodeError("REQUEST_CTLD_MULT_MSG", "number", 0, "a message without a number")
+        raise DecodeError("REQUEST_CTLD_MULT_MSG", "number", 0, "the message type is missing")
     (msg_type,) = _NUMBER.unpack_from(item.data)
     body, end = decode_body_at(msg_type, item.data, _NUMBER.size, version)
     return Item(msg_type, body, _COUNT.unpack_from(item.data, end)[0] if len(item.data) - end == _COUNT.size else 0)

@@ -126,10 +126,10 @@ def encode_init(init: IoInit) -> bytes:
 def decode_init(data: bytes) -> IoInit:
     """An opening from its bytes, length prefix included. Raises DecodeError for anything that is not exactly one."""
     if len(data) < 6:
-        raise DecodeError("io_init", "length", 0, f"{len(data)} bytes are too few")
+        raise DecodeError("io_init", "length", 0, f"the I/O init message is truncated at {len(data)} bytes")
     (length,) = _LENGTH.unpack_from(data)
     if length != len(data) - 4:
-        raise DecodeError("io_init", "length", 0, f"{length} bytes announced, {len(data) - 4} there")
+        raise DecodeError("io_init", "length", 0, f"declared length is {length} bytes, found {len(data) - 4}")
     version = int.from_bytes(data[4:6], "big")
     if not versions.is_supported(version):
         raise DecodeError("io_init", "version", 4, f"unknown protocol version {versions.name(version)}")
@@ -139,7 +139,7 @@ def decode_init(data: bytes) -> IoInit:
 def encode_packet(packet: Packet) -> bytes:
     """A packet's bytes. Raises EncodeError."""
     if len(packet.data) > MAX_PAYLOAD:
-        raise EncodeError("io", "length", f"{len(packet.data)} bytes are more than {MAX_PAYLOAD}")
+        raise EncodeError("io", "length", f"a payload of {len(packet.data)} bytes exceeds the limit of {MAX_PAYLOAD}")
     for name in ("type", "gtaskid", "ltaskid"):
         if not 0 <= getattr(packet, name) <= 0xFFFF:
             raise EncodeError("io", name, f"{getattr(packet, name)} does not fit into 16 bits")
@@ -149,11 +149,11 @@ def encode_packet(packet: Packet) -> bytes:
 def decode_packet(data: bytes) -> Packet:
     """A packet from its bytes. Raises DecodeError for anything that is not exactly one."""
     if len(data) < HEADER.size:
-        raise DecodeError("io", "header", 0, f"{len(data)} bytes are less than a header")
+        raise DecodeError("io", "header", 0, f"the I/O packet header is truncated at {len(data)} bytes")
     packet_type, gtaskid, ltaskid, length = HEADER.unpack_from(data)
     _check_header(packet_type, length)
     if length != len(data) - HEADER.size:
-        raise DecodeError("io", "length", 6, f"{length} bytes announced, {len(data) - HEADER.size} there")
+        raise DecodeError("io", "length", 6, f"declared length is {length} bytes, found {len(data) - HEADER.size}")
     return Packet(packet_type, gtaskid, ltaskid, data[HEADER.size :])
 
 
@@ -161,9 +161,9 @@ def _check_header(packet_type: int, length: int) -> None:
     if packet_type > PacketType.CONNECTION_TEST:
         raise DecodeError("io", "type", 0, f"unknown packet type {packet_type}")
     if length > MAX_PAYLOAD:
-        raise DecodeError("io", "length", 6, f"{length} bytes are more than {MAX_PAYLOAD}")
+        raise DecodeError("io", "length", 6, f"a payload of {length} bytes exceeds the limit of {MAX_PAYLOAD}")
     if length and packet_type == PacketType.CONNECTION_TEST:
-        raise DecodeError("io", "length", 6, f"a connection test with {length} bytes")
+        raise DecodeError("io", "length", 6, f"a connection test packet must be empty, found {length} bytes")
 
 
 class _Streams:
@@ -214,7 +214,7 @@ class _Streams:
 
     def _check_open(self, stream: PacketType, gtaskid: int) -> None:
         if (stream, gtaskid) in self._ended:
-            raise DecodeError("io", "gtaskid", 2, f"bytes behind the end of {stream.name} of task {gtaskid}")
+            raise DecodeError("io", "gtaskid", 2, f"received data after the end of {stream.name} of task {gtaskid}")
 
 
 class SrunStreams(_Streams):
@@ -230,7 +230,7 @@ class SrunStreams(_Streams):
     def streams_left(self) -> int:
         """Output streams of this node that have not ended; raises StreamError before the opening."""
         if self.init is None:
-            raise StreamError("the node has not said yet how many streams it has")
+            raise StreamError("the node has not reported its number of I/O streams yet")
         return self.init.stdout_objs + self.init.stderr_objs - len(self._ended)
 
     def next_event(self) -> Event | None:
@@ -247,7 +247,7 @@ class SrunStreams(_Streams):
     def send_input(self, data: bytes, gtaskid: int = ALL_TASKS) -> bytes:
         """Packets with input for one task, or for all of the node."""
         if not data:
-            raise StreamError("input without bytes would be its end: see `end_input`")
+            raise StreamError("cannot send empty input; use `end_input` to signal end of file")
         kind = self._input(gtaskid)
         parts = (data[start : start + MAX_PAYLOAD] for start in range(0, len(data), MAX_PAYLOAD))
         return b"".join(encode_packet(Packet(kind, gtaskid, ALL_TASKS, part)) for part in parts)
@@ -258,7 +258,7 @@ class SrunStreams(_Streams):
 
     def _input(self, gtaskid: int) -> PacketType:
         if self.init is None:
-            raise StreamError("the node has not introduced itself yet")
+            raise StreamError("the node has not sent its I/O init message yet")
         if gtaskid == ALL_TASKS:
             return PacketType.ALL_STDIN
         if gtaskid not in self._tasks[self.init.nodeid]:
@@ -271,18 +271,22 @@ class SrunStreams(_Streams):
         (length,) = _LENGTH.unpack_from(self._buffer)
         longest = MAX_INIT + len(self._key)  # a token names all groups of its user
         if length > longest:
-            raise DecodeError("io_init", "length", 0, f"{length} bytes are more than {longest}")
+            raise DecodeError(
+                "io_init", "length", 0, f"an I/O init message of {length} bytes exceeds the limit of {longest}"
+            )
         if len(self._buffer) < 4 + length:
             return None
         init = decode_init(bytes(self._buffer[: 4 + length]))
         del self._buffer[: 4 + length]
         if not hmac.compare_digest(_key_bytes(init.io_key), self._key):
-            raise DecodeError("io_init", "io_key", None, "the key is not that of this step")
+            raise DecodeError("io_init", "io_key", None, "the I/O key does not match this step")
         if init.nodeid not in self._tasks:
             raise DecodeError("io_init", "nodeid", 6, f"the step has no node {init.nodeid}")
         most = len(self._tasks[init.nodeid])
         if init.stdout_objs > most or init.stderr_objs > most:
-            raise DecodeError("io_init", "stdout_objs", 10, f"more streams than the node's {most} tasks have")
+            raise DecodeError(
+                "io_init", "stdout_objs", 10, f"the node declared more streams than its {most} tasks can have"
+            )
         self.init = init
         return init
 
@@ -291,11 +295,11 @@ class SrunStreams(_Streams):
         if stream is PacketType.CONNECTION_TEST:
             return Tested()
         if stream not in (PacketType.STDOUT, PacketType.STDERR):
-            raise DecodeError("io", "type", 0, f"a node has no {stream.name} to send")
+            raise DecodeError("io", "type", 0, f"unexpected {stream.name} packet from a node")
         assert self.init is not None
         tasks = self._tasks[self.init.nodeid]
         if packet.ltaskid >= len(tasks) or tasks[packet.ltaskid] != packet.gtaskid:
-            where = f"task {packet.gtaskid} as number {packet.ltaskid}"
+            where = f"task {packet.gtaskid} with local task id {packet.ltaskid}"
             raise DecodeError("io", "gtaskid", 2, f"node {self.init.nodeid} has no {where}")
         if not packet.data:
             self._end(stream, packet.gtaskid)
@@ -316,14 +320,14 @@ class StepStreams(_Streams):
     def open(self) -> bytes:
         """The opening; before anything else, and once."""
         if self._opened:
-            raise StreamError("the opening was sent already")
+            raise StreamError("the I/O init message was already sent")
         self._opened = True
         return encode_init(self.init)
 
     def send_output(self, stream: PacketType, gtaskid: int, data: bytes) -> bytes:
         """Packets with what a task wrote to STDOUT or STDERR."""
         if not data:
-            raise StreamError("output without bytes would be its end: see `end_output`")
+            raise StreamError("cannot send empty output; use `end_output` to signal end of file")
         ltaskid = self._place(stream, gtaskid)
         parts = (data[start : start + MAX_PAYLOAD] for start in range(0, len(data), MAX_PAYLOAD))
         return b"".join(encode_packet(Packet(stream, gtaskid, ltaskid, part)) for part in parts)
@@ -345,13 +349,13 @@ class StepStreams(_Streams):
 
     def _place(self, stream: PacketType, gtaskid: int) -> int:
         if not self._opened:
-            raise StreamError("the opening comes first")
+            raise StreamError("the I/O init message must be sent first")
         if stream not in (PacketType.STDOUT, PacketType.STDERR):
             raise StreamError(f"a step daemon does not send {stream.name}")
         if (stream, gtaskid) in self._sent_ends:
             raise StreamError(f"{stream.name} of task {gtaskid} has ended")
         if gtaskid not in self._tasks:
-            raise StreamError(f"task {gtaskid} does not run here")
+            raise StreamError(f"task {gtaskid} does not run on this node")
         return self._tasks.index(gtaskid)
 
     def _event(self, packet: Packet) -> Event:
@@ -359,10 +363,10 @@ class StepStreams(_Streams):
         if stream is PacketType.CONNECTION_TEST:
             return Tested()
         if stream not in (PacketType.STDIN, PacketType.ALL_STDIN):
-            raise DecodeError("io", "type", 0, f"srun has no {stream.name} to send")
+            raise DecodeError("io", "type", 0, f"unexpected {stream.name} packet from srun")
         gtaskid = ALL_TASKS if stream is PacketType.ALL_STDIN else packet.gtaskid
         if gtaskid != ALL_TASKS and gtaskid not in self._tasks:
-            raise DecodeError("io", "gtaskid", 2, f"task {gtaskid} does not run here")
+            raise DecodeError("io", "gtaskid", 2, f"task {gtaskid} does not run on this node")
         if not packet.data:
             self._end(PacketType.STDIN, gtaskid)
             return EndOfStream(PacketType.STDIN, gtaskid)

@@ -111,7 +111,7 @@ def read_address(data: bytes, offset: int) -> tuple[Address, int]:
         return Address("", 0, family), offset
     (length,) = _U32.unpack_from(data, offset)
     if length != 16:
-        raise ValueError(f"an IPv6 address of {length} bytes")
+        raise ValueError(f"invalid IPv6 address length of {length} bytes")
     offset += 4
     (port,) = _LITTLE_PORT.unpack_from(data, offset + 16)
     return Address(str(IPv6Address(data[offset : offset + 16])), port, family), offset + 18

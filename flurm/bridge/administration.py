@@ -108,7 +108,7 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Mapped:
     if not has_active_features(record, names, context.cluster):
         return Rejected(Refusal.ACTIVE_FEATURE_NOT_SUBSET)
     if record.gres and (lack := _lack(record.gres, names, context)):
-        return Rejected(Refusal.INVALID_GRES, f"{lack}; its daemon has to find more first")
+        return Rejected(Refusal.INVALID_GRES, f"{lack}; the node daemon must report the additional devices first")
     command = UpdateNode(
         now_s=context.now_s,
         user_id=context.uid,

@@ -49,7 +49,7 @@ def _no_blob(digest: str) -> bytes:
 
 
 def _no_store(contents: list[bytes]) -> tuple[list[str], dict[str, bytes]]:
-    raise KeyError("nowhere to store")
+    raise KeyError("no storage is configured for job scripts and environments")
 
 
 @dataclass(slots=True)

@@ -44,7 +44,7 @@ def _is_set(number: int) -> bool:
     return number != NO_VAL16
 
 
-_POWER_ACTION = Unbuilt("power_action_name", "a power action")
+_POWER_ACTION = Unbuilt("power_action_name", "named power actions")
 
 UNBUILT: dict[type[Record], tuple[Unbuilt, ...]] = {
     wire.JobDescription: (
@@ -64,16 +64,16 @@ UNBUILT: dict[type[Record], tuple[Unbuilt, ...]] = {
     wire.NodeUpdate: (
         Unbuilt("cert_token", "CertToken"),
         _POWER_ACTION,
-        Unbuilt("topology_str", "Topology of a node"),
+        Unbuilt("topology_str", "setting the Topology of a node"),
     ),
     wire.RebootRequest: (
-        Unbuilt("features", "a reboot into other features"),
-        Unbuilt("flags", "a reboot by force", int(RebootFlag.FORCE)),
+        Unbuilt("features", "changing node features on reboot"),
+        Unbuilt("flags", "forced reboots", int(RebootFlag.FORCE)),
         _POWER_ACTION,
     ),
     wire.PartitionUpdate: (
         Unbuilt("flags", "ExclusiveTopo", int(PartitionFlag.EXCLUSIVE_TOPO)),
-        Unbuilt("topology_name", "Topology of a partition"),
+        Unbuilt("topology_name", "setting the Topology of a partition"),
     ),
 }
 

@@ -220,7 +220,7 @@ def search_for_tokens(uid: int) -> Future[Any] | None:
     """What must be done before `for_tokens` waits for nothing; None where that is so now."""
     if is_at_hand(uid) and (_entry(uid) is None or all(_is_kept(("group", gid)) for gid in _gids(uid))):
         return None
-    return _search(uid, "looks up a user and his groups", lambda: for_tokens(uid))[0]
+    return _search(uid, "looks up a user and the user's groups", lambda: for_tokens(uid))[0]
 
 
 def is_at_hand(uid: int) -> bool:
@@ -238,7 +238,7 @@ def host_soon(address: str) -> str:
     """`host_of` for what is only shown: while the name service is silent, the host counts as one without a name."""
     if _is_kept(("host", address)):
         return host_of(address)
-    search, begun_s = _search(address, "looks up the name of a host", lambda: host_of(address))
+    search, begun_s = _search(address, "looks up a host name", lambda: host_of(address))
     try:
         with waiting():
             return search.result(max(begun_s + SOON_S - time.monotonic(), 0))
@@ -330,7 +330,7 @@ def _of_each(kind: str, keys: Sequence[Any], look_up: Callable[[Any], T]) -> lis
 
     if len(missing) > 1:
         with waiting():
-            _search((kind, *keys), "waits for groups", seek)[0].result()
+            _search((kind, *keys), "waits for a group lookup", seek)[0].result()
     return [look_up(key) for key in keys]
 
 
@@ -379,7 +379,9 @@ def _remembered(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     if known is not None and known.until_s > now_s:
         if known.renew_s <= now_s and _renewals.acquire(blocking=False):
             known.renew_s = math.inf
-            helper("looks up anew who somebody is", lambda: _renew(key, known, look_up), owner=APPLICATION).start()
+            helper(
+                "refreshes cached user and group information", lambda: _renew(key, known, look_up), owner=APPLICATION
+            ).start()
         return known.value
     with waiting():
         value = look_up()

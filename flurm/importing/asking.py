@@ -119,7 +119,9 @@ class Asking:
             except (rpc.Unreachable, ProtocolError):
                 return
             time.sleep(0.1)
-        raise CannotImport(f"slurmctld at {self.where} still answers {patience_s:.0f} s after it was told to end")
+        raise CannotImport(
+            f"slurmctld at {self.where} is still responding {patience_s:.0f} s after the shutdown request"
+        )
 
     def _find_version(self) -> int:
         reached = False
@@ -144,10 +146,10 @@ class Asking:
                 return int(version)
         if reached:
             raise CannotImport(
-                f"{self.where} understands no request: it is no slurmctld of 22.05 or later, or its munge key is "
-                "another one than this machine's"
+                f"{self.where} rejected every protocol version: it is not slurmctld 22.05 or later, or its "
+                "munge key differs from this host's"
             )
-        raise CannotImport(f"no slurmctld answers: {problem}")
+        raise CannotImport(f"cannot reach slurmctld: {problem}")
 
     def _nodes(self, partitions: list[wire.PartitionInfo]) -> list[wire.NodeInfo]:
         """22.05 tells of a cloud node that is powered down only when it is asked for by its name."""
@@ -198,7 +200,8 @@ class Asking:
             except Refused as error:
                 if error.number == Errno.ESLURM_ACCESS_DENIED:
                     raise CannotImport(
-                        f"{self.where} gives scripts to their owners only: run this as root or SlurmUser"
+                        f"slurmctld at {self.where} denied access to other users' batch scripts; run the "
+                        "import as root or SlurmUser"
                     ) from error
                 self._refused.add(owner)
                 continue
@@ -221,9 +224,9 @@ class Asking:
         try:
             body = self._ask(msg_type, record)
         except Refused as error:
-            raise CannotImport(f"{self.where} refuses {msg_type.name}: {errno_text(error.number)}") from error
+            raise CannotImport(f"{self.where} rejected {msg_type.name}: {errno_text(error.number)}") from error
         if not isinstance(body, expected):
-            raise CannotImport(f"{self.where} gives an answer to {msg_type.name} that cannot be read")
+            raise CannotImport(f"cannot decode the reply from {self.where} to {msg_type.name}")
         return body
 
     def _ask(self, msg_type: MessageType, record: Record | None) -> Any:
@@ -233,7 +236,7 @@ class Asking:
                 limit=_LIMIT,
             )  # fmt: skip
         except (rpc.Unreachable, ProtocolError) as error:
-            raise CannotImport(f"{self.where} does not answer {msg_type.name}: {error}") from error
+            raise CannotImport(f"{self.where} did not respond to {msg_type.name}: {error}") from error
         if code := _return_code(answer):
             raise Refused(code)
         return answer.body

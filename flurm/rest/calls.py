@@ -50,7 +50,9 @@ class Call:
     def keepers(self) -> list[tuple[str, int]]:
         """Where accounts are asked for, this controller first. Raises Failure where nobody keeps any."""
         if keeper_of(self.config) == "nobody":
-            raise Failure("this cluster keeps no accounts: see AccountingStorageType", Errno.ESLURM_NOT_SUPPORTED)
+            raise Failure(
+                "accounting is disabled on this cluster; see AccountingStorageType", Errno.ESLURM_NOT_SUPPORTED
+            )
         own = self.config.slurmctld_host, self.config.slurmctld_port
         return sorted(daemon_addresses(self.config), key=lambda address: address != own)
 

@@ -42,7 +42,7 @@ class Kind(Protocol):
 
 
 def _never_read(given: Any, scene: Scene) -> Any:
-    raise ValueError("FLURM does not take this")
+    raise ValueError("FLURM does not accept this field in a request")
 
 
 def _as_it_is(value: Any, scene: Scene) -> Any:
@@ -66,9 +66,9 @@ class Value(NamedTuple):
 
 def _text(given: Any, scene: Scene | None = None) -> str:
     if isinstance(given, bool) or not isinstance(given, str | int | float):
-        raise ValueError("expected a text")
+        raise ValueError("expected a string")
     if "\0" in str(given):
-        raise ValueError("expected a text without the character NUL")
+        raise ValueError("expected a string without NUL characters")
     return str(given)
 
 
@@ -111,7 +111,7 @@ def _moment(given: Any, scene: Scene | None = None, *, looks_back: bool = False)
         try:
             given = parse_moment(given, time.time(), looks_back=looks_back)
         except (ValueError, OverflowError):
-            raise ValueError("expected seconds since 1970, or a time such as 2030-01-31T18:00 or now+1hour") from None
+            raise ValueError("expected a Unix timestamp, or a time such as 2030-01-31T18:00 or now+1hour") from None
     return whole(given, 0, NO_VAL - 1)
 
 
@@ -184,7 +184,7 @@ def _number_of(what: str, look_up: Callable[[str], int | None]) -> Callable[[Any
     def read(given: Any, scene: Scene) -> int:
         number = int(name) if (name := _text(given)).isdecimal() and len(name) <= 10 else look_up(name)
         if name and (number is None or number >= NO_VAL):
-            raise ValueError(f"expected the name or number of a {what} that this host knows")
+            raise ValueError(f"expected the name or numeric id of a {what} that exists on the controller's host")
         return NO_VAL if number is None else number
 
     return read

@@ -16,11 +16,30 @@ from flurm.rest.operations import AREAS
 
 __all__ = ["document"]
 
-_ABOUT = {"slurm": "The controller", "slurmdb": "Accounts and history", "util": "Lists of hosts"}
+_ABOUT = {
+    "slurm": "Jobs, nodes, partitions, reservations and controller status",
+    "slurmdb": "Accounting and job history",
+    "util": "Hostlist utilities",
+}
 _SECURITY = {
-    "user": {"type": "apiKey", "in": "header", "name": NAME_HEADER, "description": "Whom root or SlurmUser asks for"},
-    "token": {"type": "apiKey", "in": "header", "name": TOKEN_HEADER, "description": "From `scontrol token`"},
-    "bearerAuth": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT", "description": "The same token"},
+    "user": {
+        "type": "apiKey",
+        "in": "header",
+        "name": NAME_HEADER,
+        "description": "The user to act as. Only root and SlurmUser can act as another user.",
+    },
+    "token": {
+        "type": "apiKey",
+        "in": "header",
+        "name": TOKEN_HEADER,
+        "description": "A JSON Web Token from `scontrol token`",
+    },
+    "bearerAuth": {
+        "type": "http",
+        "scheme": "bearer",
+        "bearerFormat": "JWT",
+        "description": "A JSON Web Token from `scontrol token`, sent as a bearer token",
+    },
 }
 
 
@@ -37,7 +56,11 @@ def document() -> bytes:
     return msgspec.json.encode(
         {
             "openapi": "3.0.3",
-            "info": {"title": "FLURM", "version": __version__, "description": "Answers in the place of slurmrestd."},
+            "info": {
+                "title": "FLURM",
+                "version": __version__,
+                "description": "FLURM's slurmrestd-compatible REST API.",
+            },
             "servers": [{"url": "/"}],
             "tags": [{"name": area, "description": _ABOUT[area]} for area in AREAS],
             "security": [{"user": [], "token": []}, {"token": []}, {"bearerAuth": []}],
@@ -62,8 +85,8 @@ def _described(area: str, operation: Operation, version: int, named: Schemas) ->
         "summary": operation.about,
         "parameters": in_path + in_query,
         "responses": {
-            "200": {"description": "Carried out", "content": _json(answer)},
-            "default": {"description": "Refused, or failed: see `errors`", "content": _json(answer)},
+            "200": {"description": "The request succeeded", "content": _json(answer)},
+            "default": {"description": "The request was rejected or failed; see `errors`", "content": _json(answer)},
         },
     }
     if operation.body is not None:

@@ -116,7 +116,7 @@ def _fill(record: Any, tree: _Tree, given: Any, scene: Scene) -> None:
         raise ValueError("expected an object")
     for key in given:
         if key not in tree and len(scene.warnings) < _MOST_HINTS:
-            scene.warn(_unknown(key, tree, "is not known, and has no effect"), key[:_LONGEST])
+            scene.warn(_unknown(key, tree, "is an unknown field and has no effect"), key[:_LONGEST])
     for key, each in tree.items():
         if given.get(key) is None:
             continue
@@ -156,7 +156,7 @@ class Many(NamedTuple):
 
     def read(self, given: Any, scene: Scene) -> list[Any]:
         if not isinstance(given, list) or len(given) > _MOST_ITEMS:
-            raise ValueError(f"expected a list of at most {_MOST_ITEMS}")
+            raise ValueError(f"expected a list of at most {_MOST_ITEMS} items")
         found = []
         for index, each in enumerate(given):
             try:
@@ -249,7 +249,7 @@ class Words:
         known, number = {each.text.upper(): each for each in self._words[scene.version]}, 0
         for text in (said := texts_of(given)):
             if (word := known.get(text.upper())) is None:
-                raise ValueError(_unknown(text.upper(), known, "is no word for this"))
+                raise ValueError(_unknown(text.upper(), known, "is not a valid value for this field"))
             number = number & ~word.mask | word.value
         return number if said else self._absent
 

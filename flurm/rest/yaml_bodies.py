@@ -25,13 +25,13 @@ def decoded(text: str) -> Any:
         for count, event in enumerate(yaml.parse(text, getattr(yaml, "CBaseLoader", yaml.BaseLoader))):
             _take(event, open_ones)
             if len(open_ones) > MOST_DEPTH or count > MOST_VALUES:
-                raise ValueError(f"expected at most {MOST_VALUES} values, {MOST_DEPTH} deep")
+                raise ValueError(f"expected at most {MOST_VALUES} values, nested at most {MOST_DEPTH} levels deep")
     except yaml.MarkedYAMLError as error:
         raise ValueError(f"{error.problem} in line {error.problem_mark and error.problem_mark.line + 1}") from None
     except yaml.YAMLError:
-        raise ValueError("expected characters that can be printed") from None
+        raise ValueError("the YAML document contains non-printable characters") from None
     if len(documents := open_ones[0]) > 1:
-        raise ValueError("expected one document")
+        raise ValueError("expected exactly one YAML document")
     return documents[0] if documents else None
 
 
@@ -48,4 +48,4 @@ def _take(event: yaml.Event, open_ones: list[list[Any]]) -> None:
             items = open_ones.pop()
             open_ones[-1].append(dict(zip(map(str, items[::2]), items[1::2], strict=True)))
         case yaml.AliasEvent():
-            raise ValueError(f"expected a value in the place of *{(event.anchor or '')[:64]}")
+            raise ValueError(f"YAML aliases are not supported; replace *{(event.anchor or '')[:64]} with its value")

@@ -140,12 +140,10 @@ def _not_in_the_queue(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if not job.priority:
         how = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
         how = "because its previous run ended in state SPECIAL_EXIT" if job.flags & JobFlag.SPECIAL_EXIT else how
-        return (
-            f"is held {how}; {'an operator can ' * (job.hold == 'admin')}release it with `scontrol "
-            f"release {_to_type(job)}`"
-        )
+        advice = "an operator can release it" if job.hold == "admin" else "release it"
+        return f"is held {how}; {advice} with `scontrol release {_to_type(job)}`"
     if job.dependencies:
-        awaited = dependencies.describe(job.dependencies)
+        awaited = dependencies.describe(job.dependencies) or ""
         if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
             rule = "; jobs with the same user and job name run one at a time" * (SINGLETON in awaited)
             return f"is waiting for its dependencies: {awaited}{rule}"

@@ -1,4 +1,4 @@
-"""``python -m flurm.simulation raft``: run many seeds, print what failed and how to see it again."""
+"""Simulate Raft under random faults, and print each failure with the command that reproduces it."""
 
 from __future__ import annotations
 
@@ -21,15 +21,22 @@ from flurm.simulation.shrink import shrink
 def main(arguments: list[str] | None = None) -> int:
     """Run the seeds asked for. 0 where all held, 1 where one failed, 2 for wrong arguments."""
     parser = argparse.ArgumentParser(prog="python -m flurm.simulation", description=__doc__)
-    parser.add_argument("world", choices=["raft"], help="what to simulate")
-    parser.add_argument("--seeds", type=int, default=100, metavar="N", help="how many seeds to run (100)")
-    parser.add_argument("--first", type=int, default=0, metavar="SEED", help="the first of them (0)")
-    parser.add_argument("--processes", type=int, default=1, metavar="P", help="how many to run at a time (1)")
-    parser.add_argument("--plan", type=Path, metavar="FILE", help="run this plan, as printed for a failure, instead")
+    parser.add_argument("world", choices=["raft"], help="the component to simulate")
+    parser.add_argument(
+        "--seeds", type=int, default=100, metavar="N", help="number of random seeds to run (default: 100)"
+    )
+    parser.add_argument("--first", type=int, default=0, metavar="SEED", help="first random seed (default: 0)")
+    parser.add_argument(
+        "--processes", type=int, default=1, metavar="P", help="number of simulations to run in parallel (default: 1)"
+    )
+    parser.add_argument("--plan", type=Path, metavar="FILE", help="replay the fault plan printed by a failed run")
     exclusive = parser.add_mutually_exclusive_group()
     exclusive.add_argument("--wipes", action="store_true", help="also replace members' disks with empty ones")
     exclusive.add_argument(
-        "--trace", type=Path, metavar="DIR", help="write each run's steps there, for specs.traces too"
+        "--trace",
+        type=Path,
+        metavar="DIR",
+        help="write a trace of each run to this directory, for use with specs.traces",
     )
     options = parser.parse_args(arguments)
     if options.trace:
@@ -50,7 +57,7 @@ def _run_many(first: int, count: int, processes: int, traces: Path | None, wipes
     took_s = time.monotonic() - started
     print(
         f"{count} seeds from {first}: {failed} failed, {steps} steps, {elections} elections, "
-        f"{commits} entries committed, {took_s:.1f} s ({1000 * took_s * processes / count:.1f} ms a seed)"
+        f"{commits} entries committed, {took_s:.1f} s ({1000 * took_s * processes / count:.1f} ms per seed)"
     )
     return 1 if failed else 0
 
@@ -81,11 +88,13 @@ def _run(plan: Plan, traces: Path | None) -> raft_world.Outcome:
 
 def _report_one(outcome: raft_world.Outcome, plan: Plan, wipes: bool = False) -> int:
     if not outcome.problem:
-        print(f"seed {outcome.seed}: all held, {outcome.steps} steps, {outcome.commits} entries committed")
+        print(f"seed {outcome.seed}: all invariants held, {outcome.steps} steps, {outcome.commits} entries committed")
         return 0
     small = shrink(plan, lambda candidate: bool(raft_world.run(candidate).problem))
     print(f"seed {outcome.seed}: {outcome.problem} (at {outcome.ended_ms:.0f} ms, step {outcome.steps})")
-    print(f"  again: python -m flurm.simulation raft --seeds 1 --first {outcome.seed}{' --wipes' if wipes else ''}")
+    print(
+        f"  to reproduce: python -m flurm.simulation raft --seeds 1 --first {outcome.seed}{' --wipes' if wipes else ''}"
+    )
     print(f"  with fewer faults: {raft_world.run(small).problem}")
     print(f"  plan: {msgspec.json.encode(small).decode()}")
     return 1

@@ -165,11 +165,13 @@ class Disk:
         if entries:
             self._cut(entries[0].index)
             last = self.last[0]
-            assert entries[0].index == last + 1, f"entry {entries[0].index} written after {last}"
+            assert entries[0].index == last + 1, (
+                f"non-contiguous Raft log: entry {entries[0].index} written after {last}"
+            )
             self.entries += entries
 
     def _cut(self, first: int) -> None:
-        assert first > self.base_index, f"entry {first} is replaced, the log on disk begins after {self.base_index}"
+        assert first > self.base_index, f"cannot replace entry {first}: the log on disk begins after {self.base_index}"
         del self.entries[first - self.base_index - 1 :]
 
     def _store(self, piece: StoreChunk) -> Event:
@@ -178,7 +180,7 @@ class Disk:
         if piece.offset == 0:
             self._pieces = b""
         if piece.offset != len(self._pieces):
-            return ChunkFailed(piece.index, 0, "a piece is missing")
+            return ChunkFailed(piece.index, 0, "a snapshot chunk is missing")
         self._pieces += piece.data
         if not piece.done:
             return ChunkStored(piece.index, len(self._pieces))

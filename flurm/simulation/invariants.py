@@ -37,12 +37,13 @@ class History:
     def became_leader(self, member: str, term: int, term_at: Callable[[int], int | None], base_index: int) -> None:
         """Election safety, and leader completeness: its log holds whatever was committed in earlier terms."""
         if term in self.leaders:
-            raise Violation(f"{member} leads in term {term}, in which {self.leaders[term]} already did")
+            raise Violation(f"two leaders in term {term}: {member} and {self.leaders[term]}")
         self.leaders[term] = member
         index = bisect.bisect_left(self.commit_terms, term)
         if index > base_index and term_at(index) != self.committed[index - 1].term:
             raise Violation(
-                f"{member} leads in term {term} without entry {index}, committed in term {self.commit_terms[index - 1]}"
+                f"{member} is leader in term {term} without entry {index}, which was committed in term "
+                f"{self.commit_terms[index - 1]}"
             )
 
     def appended(self, member: str, entries: tuple[Entry, ...], previous_term: int) -> None:
@@ -50,7 +51,9 @@ class History:
         for entry in entries:
             known = self.entries.setdefault((entry.index, entry.term), (previous_term, entry.payload))
             if known != (previous_term, entry.payload):
-                raise Violation(f"{member} has another entry {entry.index} of term {entry.term} than others")
+                raise Violation(
+                    f"log mismatch: entry {entry.index} of term {entry.term} on {member} differs from the other members"
+                )
             previous_term = entry.term
 
     def never_existed(self, after: int, term: int) -> None:
@@ -66,14 +69,17 @@ class History:
                 agreed = self.committed[entry.index - 1]
                 if (agreed.term, agreed.payload) != (entry.term, entry.payload):
                     raise Violation(
-                        f"{member} commits entry {entry.index} of term {entry.term}, others that of {agreed.term}"
+                        f"{member} commits entry {entry.index} of term {entry.term}, but other members "
+                        f"committed it with term {agreed.term}"
                     )
             elif entry.index == self.commit_index + 1:
                 self.committed.append(entry)
                 self.commit_terms.append(term)
                 self.digests.append(zlib.crc32(entry.payload, self.digests[-1]))
             else:
-                raise Violation(f"{member} commits entry {entry.index}, nobody has committed {self.commit_index + 1}")
+                raise Violation(
+                    f"{member} commits entry {entry.index}, but no member has committed entry {self.commit_index + 1}"
+                )
 
     def digest(self, index: int) -> int:
         """What the state after ``index`` looks like."""
@@ -85,12 +91,16 @@ def commit_is_durable(entry: Entry, configuration: Configuration, holders: Colle
     for voters in filter(None, (configuration.voters, configuration.outgoing)):
         if 2 * len(set(voters) & set(holders)) <= len(voters):
             raise Violation(
-                f"entry {entry.index} of term {entry.term} is committed, but of {', '.join(voters)} only "
-                f"{', '.join(sorted(set(voters) & set(holders))) or 'nobody'} has it on disk"
+                f"entry {entry.index} of term {entry.term} is committed without a majority: of the voters "
+                f"{', '.join(voters)}, only {', '.join(sorted(set(voters) & set(holders))) or 'nobody'} has it "
+                "on disk"
             )
 
 
 def commit_is_of_own_term(member: str, entry: Entry, term: int) -> None:
     """A leader commits by count only what is of its own term (Raft paper, section 5.4.2)."""
     if entry.term != term:
-        raise Violation(f"{member} leads in term {term} and commits entry {entry.index} of term {entry.term} by count")
+        raise Violation(
+            f"{member}, leader in term {term}, commits entry {entry.index} of earlier term "
+            f"{entry.term} by counting replicas"
+        )

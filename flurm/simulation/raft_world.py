@@ -215,7 +215,7 @@ class World:
         if event.__class__ is v.AppendFailed and alone and server.role is Role.LEADER:
             self.history.never_existed(server.log.last_index, term)
         if server.commit_index < committed:
-            raise Violation(f"{member.name} takes its commit index back from {committed} to {server.commit_index}")
+            raise Violation(f"the commit index of {member.name} decreased from {committed} to {server.commit_index}")
         if effects:
             self._carry_out(member, server, effects, term if leader_before else None, previous)
         if event.__class__ is v.AppendFailed and event.kind is v.FailureKind.POISONED:
@@ -276,7 +276,7 @@ class World:
                 case e.ReadReady(token, index):
                     self.reads += 1
                     if index < self._reads.pop(token):
-                        raise Violation(f"{member.name} answers a read with the state at {index}, which is too old")
+                        raise Violation(f"{member.name} served a stale read at log index {index}")
                 case e.SendChunk():
                     self._send_chunk(member, effect)
                 case e.StoreChunk():
@@ -291,7 +291,9 @@ class World:
         self, member: Member, server: RaftServer, entries: tuple[Entry, ...], tokens: tuple[Any, ...], led: int | None
     ) -> None:
         if entries[0].index != member.applied + 1:
-            raise Violation(f"{member.name} applies entry {entries[0].index} after {member.applied}")
+            raise Violation(
+                f"{member.name} applies entry {entries[0].index} out of order, after entry {member.applied}"
+            )
         news = entries[-1].index > self.history.commit_index
         self.history.committed_by(member.name, server.term, entries)
         member.applied = entries[-1].index
@@ -324,7 +326,9 @@ class World:
                 snapshot.term,
                 self.history.digest(snapshot.index),
             ):
-                raise Violation(f"{member.name} has a snapshot of another state at {snapshot.index}")
+                raise Violation(
+                    f"the snapshot of {member.name} at index {snapshot.index} does not match the committed state"
+                )
 
     def _send(self, sender: str, to: str, message: Message) -> None:
         receiver = self.members.get(to)
@@ -509,14 +513,14 @@ class World:
         """What the healed cluster has not achieved yet."""
         leaders = [m.server for m in self.members.values() if m.server is not None and m.server.role is Role.LEADER]
         if not leaders:
-            return "nobody leads"
+            return "no leader was elected"
         leader = max(leaders, key=lambda server: server.term)
         if leader.configuration.outgoing or leader.change is not None:
-            return "a change of membership goes on for ever"
+            return "a membership change never finished"
         if not self._markers and self._proposed and not any(self.history.acknowledged):
-            return "nothing was acknowledged"
+            return "no client write was acknowledged"
         if self.history.commit_index == 0 or self.history.committed[-1].term != leader.term:
-            return f"{leader.member} leads and commits nothing"
+            return f"leader {leader.member} is not committing entries"
         behind = [
             name
             for name in leader.configuration.members
@@ -525,7 +529,7 @@ class World:
             or server.leader != leader.member
             or server.joining is not None
         ]
-        return f"{', '.join(sorted(behind))} do not follow" if behind else ""
+        return f"members {', '.join(sorted(behind))} have not caught up with the leader" if behind else ""
 
 
 def _survives(voters: tuple[str, ...], lost: set[str]) -> bool:

@@ -134,7 +134,7 @@ class Authority:
     def _sender(self, frame: Frame, now_s: float, peer: str) -> Identity:
         auth = frame.auth
         if auth is None:
-            raise NoCredential("frame without a credential")
+            raise NoCredential("the message has no authentication credential")
         plugin = auth.plugin_id
         if plugin == AUTH_PLUGIN_JWT and (self.jwt_key or self.provider):
             return self._holder(auth, now_s)
@@ -147,7 +147,7 @@ class Authority:
             return self._bearer(frame, auth, signer.key, now_s)
         if plugin == AUTH_PLUGIN_NONE and isinstance(signer, NoneSigner):
             return _neighbour(auth, peer)
-        raise UnsupportedPlugin(f"authentication plugin {auth.plugin_id} is not accepted here")
+        raise UnsupportedPlugin(f"authentication plugin {auth.plugin_id} is not accepted by this cluster")
 
     def signer_for(self, request: Frame) -> FrameSigner:
         """What the reply to a request is signed with, where it is signed at all."""
@@ -169,7 +169,7 @@ class Authority:
         holder = self._known(name)
         tokens = lineage(claims, holder.uid)
         if any(map(self.is_revoked, tokens)):
-            raise ExpiredCredential("this token has ended with a logout")
+            raise ExpiredCredential("this token was revoked by a logout")
         return name, holder, tokens
 
     def claims_of(self, token: str, now_s: float) -> dict[str, Any]:
@@ -179,8 +179,13 @@ class Authority:
         if self.jwt_key is not None:
             return open_token(self.jwt_key, token, now_s)
         if self.provider is not None:
-            raise UnsupportedPlugin(f"this cluster takes only its provider's tokens ({ALGORITHM}): it names no jwt_key")
-        raise UnsupportedPlugin("this cluster takes no tokens: its slurm.conf needs AuthAltTypes=auth/jwt")
+            raise UnsupportedPlugin(
+                f"this cluster accepts only tokens from its identity provider ({ALGORITHM}) because "
+                "no jwt_key is configured"
+            )
+        raise UnsupportedPlugin(
+            "token authentication is disabled on this cluster; its slurm.conf needs AuthAltTypes=auth/jwt"
+        )
 
     def speaker(self, holder: Identity, named: str | None) -> Identity:
         """Whom somebody speaks for who names a user: himself, or anybody if he is privileged. Raises
@@ -190,7 +195,7 @@ class Authority:
         if self.is_privileged(holder.uid):
             return self._known(named)
         if (self._user_ids(named) or (None,))[0] != holder.uid:
-            raise RestrictedCredential(f"only root and SlurmUser may speak for {named[:MAX_USER_NAME]!r}")
+            raise RestrictedCredential(f"only root and SlurmUser may act as user {named[:MAX_USER_NAME]!r}")
         return holder
 
     def _bearer(self, frame: Frame, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
@@ -206,7 +211,7 @@ class Authority:
     def _known(self, name: str) -> Identity:
         ids = self._user_ids(name)
         if ids is None:
-            raise UnknownUser(f"the token names {name!r}, whom this host does not know")
+            raise UnknownUser(f"the token's user {name!r} does not exist on this host")
         return Identity(*ids)
 
 
@@ -226,5 +231,5 @@ def _neighbour(auth: AuthSection, peer: str) -> Identity:
     except ValueError:
         local = False
     if not local:
-        raise UnsupportedPlugin(f"auth/none is believed of this host alone, not of {peer or 'an unknown peer'}")
+        raise UnsupportedPlugin(f"auth/none is accepted only from the local host, not from {peer or 'an unknown peer'}")
     return Identity(auth.uid, auth.gid)

@@ -157,7 +157,7 @@ def authenticate(
     """
     auth = frame.auth
     if auth is None:
-        raise NoCredential("frame without a credential")
+        raise NoCredential("the message has no authentication credential")
     if auth.plugin_id == AUTH_PLUGIN_NONE and allow_none:
         return Identity(auth.uid, auth.gid)
     if auth.plugin_id != AUTH_PLUGIN_MUNGE:
@@ -182,13 +182,13 @@ def credential_id(frame: Frame) -> str:
 def check_reader(sender_uid: int, restriction_uid: int, reader_uids: Collection[int]) -> None:
     """Raises RestrictedCredential where a credential is for a uid that is not one of `reader_uids` (empty: any)."""
     if reader_uids and restriction_uid != ANY and restriction_uid not in reader_uids:
-        raise RestrictedCredential(f"credential of uid {sender_uid} is meant for uid {restriction_uid}")
+        raise RestrictedCredential(f"credential of uid {sender_uid} is restricted to uid {restriction_uid}")
 
 
 def check_body(frame: Frame, payload: bytes) -> None:
     """Compare a frame's body with the hash type and digest that its credential carries. Raises BodyMismatch."""
     if not payload or (payload[0] == HASH_NONE and frame.version >= OLDEST):
-        raise BodyMismatch("a credential that covers no body")
+        raise BodyMismatch("the credential contains no hash of the message body")
     if payload[0] == HASH_NONE:
         expected = frame.msg_type.to_bytes(2, _none_order(payload, frame.msg_type))
     elif payload[0] == HASH_K12:
@@ -198,7 +198,7 @@ def check_body(frame: Frame, payload: bytes) -> None:
     else:
         raise BodyMismatch(f"hash type {payload[0]} is not supported")
     if not hmac.compare_digest(payload[1:], expected):
-        raise BodyMismatch("the credential was made for another body")
+        raise BodyMismatch("the hash in the credential does not match the message body")
 
 
 def _none_order(payload: bytes, msg_type: int) -> Literal["big", "little"]:

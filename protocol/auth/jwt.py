@@ -88,7 +88,7 @@ def user_in(claims: dict[str, Any], user_claim: str | None = None) -> str:
     names = ["sun", "username", *filter(None, [user_claim])]
     user_name = next((claims[each] for each in names if each in claims), None)
     if not isinstance(user_name, str) or not 0 < len(user_name) <= MAX_USER_NAME:
-        raise MalformedCredential(f"a token that names no user ({', '.join(names)})")
+        raise MalformedCredential(f"the token has no user name claim ({', '.join(names)})")
     return user_name
 
 
@@ -101,5 +101,5 @@ def claimed_user(auth: AuthSection, holder: str, *, privileged: bool) -> str:
     if not claimed or claimed == holder:
         return holder
     if not privileged:
-        raise RestrictedCredential(f"the token of {holder} does not entitle to speak for {claimed[:MAX_USER_NAME]!r}")
+        raise RestrictedCredential(f"the token of {holder} does not permit acting as user {claimed[:MAX_USER_NAME]!r}")
     return claimed

@@ -120,7 +120,7 @@ class MungeKey:
 
     def __init__(self, secret: bytes) -> None:
         if len(secret) < 32:
-            raise ValueError(f"a MUNGE key of {len(secret)} bytes is too short, 32 is the least")
+            raise ValueError(f"a MUNGE key of {len(secret)} bytes is too short; the minimum is 32 bytes")
         self.cipher_key = hashlib.sha1(secret + b"1").digest()  # noqa: S324 MUNGE's format names it
         self.mac_key = hashlib.sha1(secret + b"2").digest()  # noqa: S324 MUNGE's format names it
 
@@ -213,10 +213,12 @@ def check_reader(credential: Credential, uid: int | None, gids: Container[int] |
     if uid is not None and credential.uid_restriction not in (ANY, uid):
         meant, reader = f"uid {credential.uid_restriction}", f"uid {uid}"
     elif gids is not None and credential.gid_restriction != ANY and credential.gid_restriction not in gids:
-        meant, reader = f"gid {credential.gid_restriction}", "this reader's groups"
+        meant, reader = f"gid {credential.gid_restriction}", "the recipient's groups"
     else:
         return
-    raise RestrictedCredential(f"credential of uid {credential.uid} is meant for {meant}, not for {reader}")
+    raise RestrictedCredential(
+        f"credential of uid {credential.uid} is restricted to {meant} and cannot be decoded by {reader}"
+    )
 
 
 def check_age(credential: Credential, now_s: float, max_ttl_s: int = MAX_TTL_S) -> None:
@@ -225,7 +227,9 @@ def check_age(credential: Credential, now_s: float, max_ttl_s: int = MAX_TTL_S) 
     if now_s > credential.encode_time_s + ttl_s:
         raise ExpiredCredential(f"credential of uid {credential.uid} expired after {ttl_s} s")
     if now_s < credential.encode_time_s - ttl_s:
-        raise RewoundCredential(f"credential of uid {credential.uid} is from the future")
+        raise RewoundCredential(
+            f"credential of uid {credential.uid} is dated in the future; check that the clocks are in sync"
+        )
 
 
 def check_means(cipher: int, mac: int, compression: int) -> None:
@@ -263,17 +267,17 @@ def _unarmor(text: str | None) -> bytes:
         raise MalformedCredential("not a MUNGE credential")
     end = text.find(_SUFFIX, len(_PREFIX))
     if end < 0:
-        raise MalformedCredential("a MUNGE credential without its end")
+        raise MalformedCredential("the MUNGE credential has no terminator")
     try:
         return binascii.a2b_base64(text[len(_PREFIX) : end], strict_mode=True)
     except ValueError as error:
-        raise MalformedCredential(f"a MUNGE credential that is not base64: {error}") from error
+        raise MalformedCredential(f"the MUNGE credential is not valid base64: {error}") from error
 
 
 def _parted(raw: bytes) -> tuple[bytes, bytes, bytes]:
     """What stands before the MAC, the MAC, and what stands behind it."""
     if len(raw) < 5:
-        raise MalformedCredential("a MUNGE credential that is cut short")
+        raise MalformedCredential("the MUNGE credential is truncated")
     if raw[0] != _VERSION:
         raise UnsupportedMeans("version", str(raw[0]))
     cipher, mac_type, compression, realm_size = raw[1:5]
@@ -296,13 +300,13 @@ def _open(key: MungeKey, raw: bytes) -> Credential:
         try:
             inner = decompress(compression, inner, _MAX_INNER)
         except ValueError as error:
-            raise MalformedCredential(f"a MUNGE credential with compression: {error}") from error
+            raise MalformedCredential(f"invalid compressed MUNGE credential: {error}") from error
     return _read_inner(inner, realm=raw[5 : 5 + realm_size], mac=mac, means=(cipher, mac_type, compression))
 
 
 def _decrypt(kind: CipherKind, secret: bytes, iv: bytes, sealed: bytes) -> bytes:
     if not sealed or len(sealed) % kind.block:
-        raise MalformedCredential("a MUNGE credential that is cut short")
+        raise MalformedCredential("the MUNGE credential is truncated")
     padded = kind.decrypt(secret, iv, sealed)
     pad = padded[-1]
     if not 1 <= pad <= kind.block or padded[-pad:] != padded[-1:] * pad:
@@ -316,9 +320,9 @@ def _read_inner(inner: bytes, realm: bytes, mac: bytes, means: tuple[int, int, i
         encoded_s, ttl_s, uid, gid, for_uid, for_gid = _INNER.unpack_from(inner, addr_end)
         (size,) = _U32.unpack_from(inner, addr_end + _INNER.size)
     except (StructError, IndexError) as error:
-        raise MalformedCredential("a MUNGE credential that is cut short") from error
+        raise MalformedCredential("the MUNGE credential is truncated") from error
     payload = inner[addr_end + _INNER.size + 4 :]
     if len(payload) != size:
-        raise MalformedCredential("a MUNGE credential with a wrong payload length")
+        raise MalformedCredential("the MUNGE credential has a wrong payload length")
     addr = inner[_SALT + 1 : addr_end]
     return Credential(uid, gid, payload, encoded_s, ttl_s, for_uid, for_gid, addr, realm, mac, means)

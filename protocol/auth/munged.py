@@ -171,7 +171,7 @@ def decode_request(message: bytes) -> EncodeRequest | DecodeRequest:
     if kind == _Type.DECODE_REQUEST:
         return DecodeRequest(body.long("credential"), retry)
     if kind != _Type.ENCODE_REQUEST:
-        raise DecodeError("munge request", "type", 5, f"{kind} is no request")
+        raise DecodeError("munge request", "type", 5, f"message type {kind} is not a request")
     cipher, mac, compression = body.u8("cipher"), body.u8("mac"), body.u8("zip")
     realm = body.short("realm")
     ttl_s, uid, gid = body.u32("ttl"), body.u32("uid restriction"), body.u32("gid restriction")
@@ -186,7 +186,7 @@ def decode_answer(message: bytes) -> Sealed | Opened:
     if kind == _Type.ENCODE_ANSWER:
         return Sealed(error, text, body.long("credential").rstrip(b"\0"))
     if kind != _Type.DECODE_ANSWER:
-        raise DecodeError("munge answer", "type", 5, f"{kind} is no answer")
+        raise DecodeError("munge answer", "type", 5, f"message type {kind} is not a response")
     means = (body.u8("cipher"), body.u8("mac"), body.u8("zip"))
     realm, ttl_s, addr = body.short("realm"), body.u32("ttl"), body.short("address")
     encoded_s, decoded_s = body.u32("encode time"), body.u32("decode time")
@@ -293,14 +293,19 @@ class _Body:
 
     def __init__(self, message: bytes, length: int) -> None:
         if len(message) < _HEADER.size + length:
-            raise DecodeError("munge message", "", len(message), f"ends before its {length} bytes")
+            raise DecodeError("munge message", "", len(message), f"truncated: expected {length} bytes")
         self._data = message[: _HEADER.size + length]
         self._at = _HEADER.size
 
     def take(self, size: int, field: str) -> bytes:
         begin, self._at = self._at, self._at + size
         if self._at > len(self._data):
-            raise DecodeError("munge message", field, begin, f"{size} bytes announced, {len(self._data) - begin} left")
+            raise DecodeError(
+                "munge message",
+                field,
+                begin,
+                f"declared length is {size} bytes, but only {len(self._data) - begin} remain",
+            )
         return self._data[begin : self._at]
 
     def u8(self, field: str) -> int:
@@ -319,14 +324,14 @@ class _Body:
 def _read_header(data: bytes | bytearray, limit: int = MAX_BODY) -> tuple[int, int, int]:
     """Type, retry and length of the body. Raises DecodeError."""
     if len(data) < _HEADER.size:
-        raise DecodeError("munge message", "header", len(data), "ends inside the header")
+        raise DecodeError("munge message", "header", len(data), "the header is truncated")
     magic, version, kind, retry, length = _HEADER.unpack_from(data)
     if magic != _MAGIC:
-        raise DecodeError("munge message", "magic", 0, f"{magic:#x} instead of {_MAGIC:#x}")
+        raise DecodeError("munge message", "magic", 0, f"expected {_MAGIC:#x}, found {magic:#x}")
     if version != _VERSION:
-        raise DecodeError("munge message", "version", 4, f"{version} instead of {_VERSION}")
+        raise DecodeError("munge message", "version", 4, f"expected {_VERSION}, found {version}")
     if length > limit:
-        raise DecodeError("munge message", "length", 7, f"{length} bytes, {limit} are allowed")
+        raise DecodeError("munge message", "length", 7, f"{length} bytes exceed the limit of {limit}")
     return kind, retry, length
 
 

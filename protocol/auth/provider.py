@@ -35,7 +35,7 @@ class ProviderKeys:
             raise ValueError(str(error)) from error
         signing = [each for each in entries if (each.kty, each.alg, each.use) == ("RSA", ALGORITHM, "sig")]
         if not signing:
-            raise ValueError(f"it has no key for {ALGORITHM}")
+            raise ValueError(f"the JWKS file has no key for {ALGORITHM}")
         self._keys = {each.kid: _public_key(each) for each in signing}
 
     def open(self, token: str, now_s: float) -> dict[str, Any]:
@@ -44,7 +44,7 @@ class ProviderKeys:
 
         key = self._keys.get(header_of(token).get("kid", ""))
         if key is None:
-            raise ForgedCredential("token names no key that this cluster has of its provider")
+            raise ForgedCredential("the token's key id is not in this cluster's JWKS file")
         claims = verified(lambda: jwt.PyJWS([ALGORITHM]).decode(token, key, [ALGORITHM]), now_s)
         check_begun(claims, "nbf", now_s)
         return claims
@@ -68,5 +68,5 @@ def _public_key(entry: _Entry) -> RSAPublicKey:
     from jwt.utils import from_base64url_uint
 
     if not (entry.kid and entry.n and entry.e):
-        raise ValueError("a key lacks `kid`, `n` or `e`")
+        raise ValueError("a JWKS key lacks `kid`, `n` or `e`")
     return RSAPublicNumbers(from_base64url_uint(entry.e), from_base64url_uint(entry.n)).public_key()

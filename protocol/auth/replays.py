@@ -43,11 +43,13 @@ class ReplayCache:
     def check(self, credential: Credential, now_s: float) -> None:
         """Remember a credential. Raises ReplayedCredential when it was seen before, TooManyCredentials."""
         if self.knows(credential):
-            raise ReplayedCredential(f"credential of uid {credential.uid} was used before")
+            raise ReplayedCredential(f"replayed credential: this credential of uid {credential.uid} was used before")
         self._forget(int(now_s))
         uid = credential.uid
         if self._by_uid[uid] >= self.capacity - self._count:
-            raise TooManyCredentials(f"uid {uid} has used {self._by_uid[uid]} credentials that still hold")
+            raise TooManyCredentials(
+                f"too many unexpired credentials of uid {uid} in the replay cache ({self._by_uid[uid]})"
+            )
         second = self._by_second.setdefault(_last_second(credential), {})
         second.setdefault(uid, set()).add(credential.mac[:_SERIAL])
         self._by_uid[uid] += 1

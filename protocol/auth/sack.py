@@ -68,7 +68,7 @@ def answer(request: bytes, signer: TokenSigner, asker: Identity, now_s: float) -
         )  # fmt: skip
         return _counted(token.encode() + b"\0")
     if kind != _VERIFY:
-        raise DecodeError("sack request", reason=f"of the unknown kind {kind}")
+        raise DecodeError("sack request", reason=f"unknown request type {kind}")
     try:
         check_token(signer.key, _text(body), now_s, contexts=AUTH_CONTEXTS, reader_uids=(asker.uid,))
     except CredentialError:
@@ -79,7 +79,7 @@ def answer(request: bytes, signer: TokenSigner, asker: Identity, now_s: float) -
 def _end_of(head: bytearray) -> int:
     end: int = _VERSION_BYTES + _HEAD.unpack_from(head)[1]
     if not _HEAD.size <= end <= 2 * MAX_AUTH_TOKEN:
-        raise DecodeError("sack request", reason=f"of {end} bytes")
+        raise DecodeError("sack request", reason=f"invalid length of {end} bytes")
     return end
 
 
@@ -93,7 +93,7 @@ def _counted(data: bytes) -> bytes:
 
 def _uncounted(data: bytes) -> bytes:
     if len(data) < _U32.size or len(data) < (end := _U32.size + _U32.unpack_from(data)[0]):
-        raise DecodeError("sack message", reason="cut short")
+        raise DecodeError("sack message", reason="the message is truncated")
     return data[_U32.size : end]
 
 

@@ -93,7 +93,7 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
         try:
             return base64.b64decode(self.payload or "", validate=True)
         except binascii.Error as error:
-            raise MalformedCredential(f"a token whose payload is not base64: {error}") from error
+            raise MalformedCredential(f"the token's payload is not valid base64: {error}") from error
 
 
 class TokenSigner(msgspec.Struct, frozen=True):
@@ -152,7 +152,9 @@ def check_token(
     """
     claims = _claims(open_token(key, text, now_s, limit=limit))
     if claims.context not in contexts:
-        raise RestrictedCredential(f"a token for {claims.context!r} is not one for {' or '.join(sorted(contexts))}")
+        raise RestrictedCredential(
+            f"the token has context {claims.context!r}, expected {' or '.join(sorted(contexts))}"
+        )
     check_reader(claims.uid, claims.ruid, reader_uids)
     return claims
 
@@ -161,4 +163,4 @@ def _claims(found: object) -> Claims:
     try:
         return msgspec.convert(found, Claims)
     except msgspec.ValidationError as error:
-        raise MalformedCredential(f"a token with unsound claims: {error}") from error
+        raise MalformedCredential(f"the token has invalid claims: {error}") from error

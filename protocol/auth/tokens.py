@@ -52,7 +52,7 @@ class TokenKey:
 
     def __init__(self, secret: bytes, name: str | None = None) -> None:
         if not secret:
-            raise ValueError("an empty token key")
+            raise ValueError("the token signing key is empty")
         self.secret, self.name = secret, name
 
     def signing(self) -> TokenKey:
@@ -88,13 +88,13 @@ def verified(payload: Callable[[], bytes], now_s: float) -> dict[str, Any]:
     try:
         claims = json.loads(payload())
     except jwt.InvalidAlgorithmError as error:
-        raise MalformedCredential(f"a token with another algorithm than {_ALGORITHM}") from error
+        raise MalformedCredential(f"the token's signing algorithm is not {_ALGORITHM}") from error
     except jwt.InvalidSignatureError as error:
         raise ForgedCredential("token was not made with this cluster's key") from error
     except (jwt.PyJWTError, ValueError, RecursionError) as error:
-        raise MalformedCredential(f"not a token: {error}") from error
+        raise MalformedCredential(f"malformed token: {error}") from error
     if not isinstance(claims, dict):
-        raise MalformedCredential("a token without claims")
+        raise MalformedCredential("the token has no claims")
     _check_times(claims, now_s)
     return claims
 
@@ -106,13 +106,13 @@ def header_of(text: str | None, limit: int = MAX_TOKEN) -> dict[str, Any]:
     try:
         return _signatures().get_unverified_header(_within(text, limit))
     except (jwt.PyJWTError, ValueError, RecursionError) as error:
-        raise MalformedCredential(f"not a token: {error}") from error
+        raise MalformedCredential(f"malformed token: {error}") from error
 
 
 def check_begun(claims: dict[str, Any], name: str, now_s: float) -> None:
     """Raises CredentialError where the time of this claim is yet to come."""
     if (_time(claims, name) or 0) > now_s + LEEWAY_S:
-        raise RewoundCredential("token is from the future")
+        raise RewoundCredential("the token is dated in the future; check that the clocks are in sync")
 
 
 def read_token(text: str) -> object:
@@ -120,7 +120,7 @@ def read_token(text: str) -> object:
     try:
         return json.loads(base64.urlsafe_b64decode(text.split(".")[1] + "=="))
     except (IndexError, ValueError) as error:
-        raise MalformedCredential(f"not a token: {error}") from error
+        raise MalformedCredential(f"malformed token: {error}") from error
 
 
 @functools.cache
@@ -142,15 +142,15 @@ def _signatures() -> PyJWS:
 
 def _within(text: str | None, limit: int) -> str:
     if not text:
-        raise MalformedCredential("no token")
+        raise MalformedCredential("no token was provided")
     if len(text) > limit:
-        raise MalformedCredential(f"a token of {len(text)} characters, {limit} is the most")
+        raise MalformedCredential(f"the token has {len(text)} characters; the maximum is {limit}")
     return text
 
 
 def _check_times(claims: dict[str, Any], now_s: float) -> None:
     if (ends_s := _time(claims, "exp")) is None:
-        raise MalformedCredential("a token that never expires")
+        raise MalformedCredential("the token has no expiry time")
     if now_s >= ends_s:
         raise ExpiredCredential(f"token expired {int(now_s - ends_s)} s ago")
     check_begun(claims, "iat", now_s)
@@ -162,5 +162,5 @@ def _time(claims: dict[str, Any], name: str) -> float | None:
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < 1 << 53:
-        raise MalformedCredential(f"a token whose {name} is no time")
+        raise MalformedCredential(f"the token's {name} claim is not a timestamp")
     return value

@@ -24,17 +24,23 @@ def state() -> str:
 
 def _load(sources: str) -> tuple[Any, str]:
     if os.environ.get("FLURM_NATIVE") == "0":
-        return None, "off (FLURM_NATIVE=0): all runs in Python"
+        return None, "off (FLURM_NATIVE=0): using the pure Python implementation"
     try:
         from protocol.native import _core
     except ImportError as error:
         if error.name == __name__:
-            return None, "not built (installing had no C compiler or no Python headers): all runs in Python"
-        return None, f"cannot be loaded ({error}): all runs in Python"
+            return (
+                None,
+                "not built (no C compiler or Python headers at install time): using the pure Python implementation",
+            )
+        return None, f"cannot be loaded ({error}): using the pure Python implementation"
     if sources != _core.SOURCES:
-        return None, "of another release (install or build it anew, and restart): all runs in Python"
+        return (
+            None,
+            "built for another release (reinstall or rebuild it, then restart): using the pure Python implementation",
+        )
     if not any(_core.use_libcrypto(os.fsencode(library)) for library in _libraries()):
-        return _core, "in use, but credentials are left to Python (no libcrypto was found)"
+        return _core, "in use, but credentials are processed in Python because libcrypto was not found"
     return _core, "in use"
 
 

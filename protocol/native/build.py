@@ -39,7 +39,7 @@ def build(directory: Path = HERE, flags: Iterable[str] = ()) -> Path:
     """Make the extension of the sources in a directory, beside them. Raises BuildError."""
     headers = sysconfig.get_path("include")
     if not Path(headers, "Python.h").exists():
-        raise BuildError(f"Python's headers are not in {headers} (on Debian they are the package python3-dev)")
+        raise BuildError(f"Python's headers are not in {headers} (on Debian, install python3-dev)")
     target = directory / f"_core{sysconfig.get_config_var('EXT_SUFFIX')}"
     sources = map(str, sorted(directory.glob("*.c")))
     return _compile(target, [f"-I{headers}", f'-DSOURCES="{digest(directory)}"', *flags, *sources, *_LINKING])
@@ -90,11 +90,11 @@ def _main() -> None:
         try:
             make()
         except BuildError as error:
-            print(f"no {what}, its work is done in Python: {error}", file=sys.stderr)
+            print(f"cannot build the {what}; FLURM will use the Python implementation: {error}", file=sys.stderr)
     try:
         build_spank()
     except BuildError as error:
-        print(f"no SPANK plugins can be loaded: {error}", file=sys.stderr)
+        print(f"cannot build SPANK support, so no SPANK plugins can be loaded: {error}", file=sys.stderr)
 
 
 if __name__ == "__main__":

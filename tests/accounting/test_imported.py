@@ -58,7 +58,7 @@ def test_a_reservation_goes_on_in_its_last_row_of_the_history():
 
 def test_records_that_slurmctld_has_not_delivered_are_told_as_lost():
     (note,) = taken(unreported=16).left
-    assert "16 records that slurmdbd has not got" in note.text
+    assert "16 records that it has not sent to slurmdbd" in note.text
 
 
 def test_a_command_line_that_the_import_was_not_told_stays_in_the_history(ledger):

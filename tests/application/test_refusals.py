@@ -68,9 +68,12 @@ def test_what_is_no_good_is_refused_in_a_clear_line(place, capsys, command, stat
 @pytest.mark.parametrize(
     ("edited", "words"),
     [
-        ('"faults": [{"at_s": 1, "kind": "powre", "target": "c1"}]', "no fault is called 'powre'; there are blackout,"),
-        ('"faults": [{"at_s": 1, "kind": "isolate", "target": "c4"}]', "isolate strikes one of c1, c2, c3, not 'c4'"),
-        ('"faults": [{"at_s": 1, "kind": "node_power"}]', "node_power strikes one of n1, n2, n3, n4, not ''"),
+        (
+            '"faults": [{"at_s": 1, "kind": "powre", "target": "c1"}]',
+            "unknown fault kind 'powre'; valid kinds are blackout,",
+        ),
+        ('"faults": [{"at_s": 1, "kind": "isolate", "target": "c4"}]', "isolate must be one of c1, c2, c3, not 'c4'"),
+        ('"faults": [{"at_s": 1, "kind": "node_power"}]', "node_power must be one of n1, n2, n3, n4, not ''"),
         ('"controllers": 0', "0 controllers: expected 1 or more"),
     ],
 )

@@ -38,7 +38,7 @@ def tell_everybody(site):
         context.version = version
         answers = [ask(kind, request, context) for kind, request in LISTINGS.items()]
         for kind, body in (*answers, *census(site.cluster, site.now_s)):
-            assert b"only an outline" not in (body if isinstance(body, bytes) else encode_body(kind, body, version))
+            assert b"cannot be shown" not in (body if isinstance(body, bytes) else encode_body(kind, body, version))
     for job_id in site.cluster.jobs:
         site.cancel(job_id)
         completion.line(completion.with_names(completion.facts_of(site.cluster, site.job(job_id))))

@@ -264,8 +264,8 @@ def test_partitions_stay_as_they_were_changed():
     assert (debug.max_time_min, debug.state, debug.default_time_min) == (5, PartitionState.DOWN, 10)
     assert (made.node_mask, made.max_time_min) == (0b1100, 0xFFFFFFFF)
     assert imported.taken == (
-        "partition debug: max_time_min, state as changed at run time",
-        "partition made: all of it as changed at run time",
+        "partition debug: max_time_min, state changed at run time",
+        "partition made: all settings changed at run time",
     )
     assert "partition long" in [note.about for note in imported.differs]
 

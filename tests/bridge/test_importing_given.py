@@ -96,7 +96,7 @@ def test_what_flurm_would_have_refused_is_told():
     partition = debug(flags=int(PartitionFlag.EXCLUSIVE_TOPO))
     ended = running(70002, job_state=3, reboot=1)
     assert unsupported(jobs=[*jobs, ended], nodes=nodes, partitions=[partition], saved=kept(resv_port_cnt=2)) == [
-        "node n[1-2]: FLURM does not support Topology of a node",
+        "node n[1-2]: FLURM does not support setting the Topology of a node",
         "partition debug: FLURM does not support ExclusiveTopo",
         "job 70000: FLURM does not support --resv-ports",
         "job 70001: FLURM does not support --mem-update, --reboot",
@@ -116,10 +116,10 @@ def test_jobs_are_named_that_would_wait_for_a_license_that_is_not_there(monkeypa
     monkeypatch.setattr(importing, "site", lambda: plain.with_(settings=plain.settings.with_(licenses="cad:2")))
     jobs = [waiting(70000, licenses="power:3,cad"), running(70001, licenses="power:3")]
     others = [waiting(70002, licenses="cad:2,matlab@server"), running(70003, licenses="power", job_state=3)]
-    lacking = "slurm.conf has no license power, and resources.yaml is not read"
+    lacking = "slurm.conf has no license power, and FLURM does not read resources.yaml"
     assert [(note.about, *note.text.split(": ")[:2]) for note in taken([*jobs, *others]).differs] == [
-        ("job 70000", lacking, "it waits until Licenses names that"),
-        ("job 70001", lacking, "were it requeued, it would wait until Licenses names that"),
+        ("job 70000", lacking, "the job stays pending until the license is added to Licenses"),
+        ("job 70001", lacking, "if requeued, the job will stay pending until the license is added to Licenses"),
     ]
 
 

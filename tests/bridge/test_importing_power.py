@@ -115,7 +115,7 @@ def test_a_job_that_only_the_controllers_epilog_keeps_completing_comes_along(sta
     site.do(c.ProgramDone(number, now_s=NOW_S))
     job = site.job(7)
     assert (job.state, job.is_completing, job.node_names) == (state, False, ("n1",) if state.is_finished else ())
-    assert site.notes == [("job 7", "was COMPLETING: EpilogSlurmctld is run anew, as it may not have ended")]
+    assert site.notes == [("job 7", "was COMPLETING; EpilogSlurmctld will run again because it may not have finished")]
 
 
 def test_a_job_that_is_completing_on_a_node_waits_for_that_and_for_the_controllers_epilog():

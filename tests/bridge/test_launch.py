@@ -363,4 +363,4 @@ def test_an_srun_too_new_for_its_nodes_gets_no_step_that_it_could_not_end(srun, 
     state = state.with_(jobs=state.jobs.set(job.id, job), nodes=state.nodes.set(node.name, node))
     asked = StepCreateRequest(step_id=StepId(0, job.id, NO_VAL, NO_VAL), min_nodes=len(job.node_names))
     answer = steps.create(asked, Context(state, by_name(srun), ALICE, ALICE, 1, CONFIG))
-    assert (f"srun {srun} cannot speak to slurmd {daemon} on {node.name}" in repr(answer)) == is_refused
+    assert (f"srun {srun} is too new for slurmd {daemon} on {node.name}" in repr(answer)) == is_refused

@@ -156,7 +156,7 @@ def test_a_job_with_a_value_that_does_not_fit_says_so_and_the_others_are_listed(
     first, second = moulds.Moulds(version, 0).forms(sent.cluster(), NAMES, [odd, usual])
     shown = unpack(JobInfo, first, version)
     assert (shown.name, shown.user_id) == ("odd", twin.SPEC.user_id)
-    assert "outline" in shown.system_comment and "priority" in shown.system_comment
+    assert "cannot be shown" in shown.system_comment and "priority" in shown.system_comment
     assert [second] == plain(sent.cluster(), [usual], version, 0)
 
 

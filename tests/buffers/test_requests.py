@@ -59,8 +59,8 @@ def test_the_option_becomes_part_of_the_script():
     [
         *((f"capacity={size} pool=fast", "expected a whole number") for size in ("", "0", "1.5G", "-1", "2nodes", "٣")),
         ("capacity=1G", "needs pool="),
-        ("capacity=1G pool=slow", "no burst buffer pool slow"),
-        ("capacity=1 pool=fast\n#BB_LUA capacity=1 pool=other", "one pool"),
+        ("capacity=1G pool=slow", "unknown burst buffer pool slow"),
+        ("capacity=1 pool=fast\n#BB_LUA capacity=1 pool=other", "only one burst buffer pool"),
         ("x" * 9000, "8192 characters"),
     ],
     ids=lambda text: text[:30],
@@ -82,7 +82,7 @@ def test_who_may_have_a_buffer(terms, who):
 def test_a_heterogeneous_job_has_the_buffer_of_its_first_part():
     site, script = Depot(), "#!/bin/sh\n#BB_LUA capacity=1M pool=fast\n"
     parts = JobDescriptionList([description(script), description(script, "#BB_LUA more")])
-    assert "only the first part" in submission.submit_het_job(parts, context_of(site)).text
+    assert "only the first component" in submission.submit_het_job(parts, context_of(site)).text
     parts.job_req_list[1].burst_buffer = None
     job = site.do(submission.submit_het_job(parts, context_of(site)).command).job_id
     assert site.schedule() == [] and list(site.cluster.buffers) == [job]

@@ -103,7 +103,11 @@ def shifted(job, change, *found):
 
 @pytest.mark.parametrize(
     ("limit", "change", "said"),
-    [(45, "TimeLimit-=500", "500 of the 45"), (45, "TimeLimit=-45", "45 of"), (INFINITE, "TimeLimit-=5", "no time")],
+    [
+        (45, "TimeLimit-=500", "500 minutes from the 45"),
+        (45, "TimeLimit=-45", "45 minutes from"),
+        (INFINITE, "TimeLimit-=5", "no time"),
+    ],
 )
 def test_a_job_is_not_left_one_minute_by_taking_more_time_than_it_has(limit, change, said):
     with pytest.raises(CommandError, match=said):

@@ -98,7 +98,7 @@ def test_the_clusters_own_tokens_count_only_where_their_key_is_named_too(tmp_pat
     (tmp_path / "state").mkdir()
     key_file(tmp_path / "state/jwt_hs256.key", b"j" * 32)
     own = make_user_token(TokenKey(b"j" * 32), "ann", NOW_S)
-    with pytest.raises(CredentialError, match="only its provider's"):
+    with pytest.raises(CredentialError, match="only tokens from its identity provider"):
         authority(tmp_path, serves_users=True).holder_of(own, NOW_S)
     assert authority(tmp_path, f",jwt_key={tmp_path}/state/jwt_hs256.key").holder_of(own, NOW_S).uid == 1
 

@@ -135,7 +135,7 @@ def test_a_plugin_that_always_fails_gives_way_to_fifo_and_has_its_next_chance_th
     system, env = fallen_back, fallen_back.env
     with pytest.raises(queue.Empty):
         env.asked.get(timeout=0.2)
-    assert "fails" in env.published.cycles.trouble
+    assert "is failing" in env.published.cycles.trouble
     system.clock_s += 11
     assert env.asked.get(timeout=10) == "broken"
 

@@ -147,7 +147,7 @@ def test_a_key_that_others_read(doctor):
     ("lines", "said"),
     [
         ('auth_type = "slurm"\nslurm_key = "set.jwks"', "contains no keys"),
-        ('auth_alt_types = ["jwt"]\njwks = "set.jwks"', "it has no key for RS256"),
+        ('auth_alt_types = ["jwt"]\njwks = "set.jwks"', "file has no key for RS256"),
     ],
 )
 def test_a_set_of_keys_that_is_empty(doctor, lines, said):

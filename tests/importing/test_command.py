@@ -58,7 +58,7 @@ def nobody_there():
 
 def test_who_answers_nothing_is_named_and_no_state_is_made(conf, nobody_there, capsys, tmp_path):
     assert flurm(["import", "--from", f"127.0.0.1:{nobody_there}", "-f", conf()]) == 1
-    assert f"no slurmctld answers: 127.0.0.1:{nobody_there}" in capsys.readouterr().err
+    assert f"cannot reach slurmctld: 127.0.0.1:{nobody_there}" in capsys.readouterr().err
     assert not (tmp_path / "state" / "flurm" / "snapshots").exists()
 
 
@@ -144,7 +144,7 @@ def test_a_failure_after_the_end_of_slurmctld_says_to_start_that_again(conf, slu
 def test_slurmctld_is_not_ended_while_it_has_records_that_slurmdbd_lacks(conf, slurmctld, capsys):
     slurmctld.unreported.return_value = 16
     assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
-    assert "16 records that slurmdbd has not got" in capsys.readouterr().err
+    assert "16 records that it has not sent to slurmdbd" in capsys.readouterr().err
     slurmctld.shut_down.assert_not_called()
 
 

@@ -164,7 +164,7 @@ def test_the_token_of_a_frame_does_not_launch_anything():
 def test_a_launch_token_that_names_two_users_is_forged():
     payload = pack(body(), Version.V24_11)
     token = TOKENS.token("launch", payload, Version.V24_11, 1000, uid=0, gid=0)
-    with pytest.raises(ForgedCredential, match="two users"):
+    with pytest.raises(ForgedCredential, match="two different users"):
         open_launch_credential(LaunchCredential(token=token), Version.V24_11, TOKEN_KEY, 1000)
 
 
@@ -176,7 +176,7 @@ def test_a_launch_token_whose_payload_cannot_be_read_is_refused(ver):
 
 
 def test_releases_before_23_11_have_no_launch_tokens():
-    with pytest.raises(EncodeError, match=r"from 23\.11 on"):
+    with pytest.raises(EncodeError, match=r"23\.11 or newer"):
         launch_credential(body(), Version.V23_02, TOKENS, 1000)
 
 

@@ -143,7 +143,7 @@ def test_nobody_reads_the_answers_that_a_request_carries():
     frame = Frame(MessageType.REQUEST_PING, Version.V24_11, auth=AuthSection(token="MUNGE:abc:"), ret_list=answers)
     data = encode_frame(frame)[4:]
     assert len(decode_frame(data).ret_list) == 1
-    with pytest.raises(DecodeError, match="a request with 1 answers"):
+    with pytest.raises(DecodeError, match="forwarded replies, found 1"):
         decode_frame(data, is_request=True)
 
 

@@ -164,10 +164,10 @@ def test_a_name_is_found_without_a_look_at_all_others(text, there, not_there):
 @pytest.mark.parametrize(
     ("text", "message"),
     (
-        ("n[3-1]", "the range '3-1' runs backwards at character 3, near 'n[3-1]'"),
+        ("n[3-1]", "the range '3-1' is descending at character 3, near 'n[3-1]'"),
         ("a,n[1,x]", "'x' is neither a number nor a range at character 7, near 'a,n[1,x]'"),
-        ("login,n[1-2", "a bracket without its end at character 8, near 'login,n[1-2'"),
-        ("n[1-2]]", "a closing bracket too many at character 7, near 'n[1-2]]'"),
+        ("login,n[1-2", "unmatched opening bracket at character 8, near 'login,n[1-2'"),
+        ("n[1-2]]", "unmatched closing bracket at character 7, near 'n[1-2]]'"),
         ("n[0-99999999]", "more than 1048576 hosts in 'n[0-99999999]'"),
     ),
 )

@@ -74,7 +74,7 @@ def test_root_and_slurm_user_may_speak_for_others(holder):
 def test_a_user_may_speak_for_himself_alone():
     assert CONTROLLER.identify(request(token(), "alice"), NOW_S) == Identity(1001, 1001)
     for other in ("bob", "root"):
-        with pytest.raises(RestrictedCredential, match="alice does not entitle"):
+        with pytest.raises(RestrictedCredential, match="alice does not permit"):
             CONTROLLER.identify(request(token(), other), NOW_S)
 
 

@@ -142,7 +142,7 @@ def test_who_floods_the_cache_is_refused_and_nobody_else():
     cache = ReplayCache(capacity=100)
     for number in range(50):
         cache.check(used(number), 1000)
-    with pytest.raises(TooManyCredentials, match="uid 5 has used 50 credentials"):
+    with pytest.raises(TooManyCredentials, match=r"uid 5 in the replay cache \(50\)"):
         cache.check(used(50), 1000)
     cache.check(used(51, uid=6), 1000)
     with pytest.raises(ReplayedCredential):
@@ -170,7 +170,7 @@ def test_a_credential_that_covers_no_body_counts_in_the_20_11_form_alone(version
     if version == 0x2400:
         assert authenticate(unsigned, KEY, 1000) == Identity(1001, 100)
     else:
-        with pytest.raises(BodyMismatch, match="covers no body"):
+        with pytest.raises(BodyMismatch, match="no hash of the message body"):
             authenticate(unsigned, KEY, 1000)
 
 

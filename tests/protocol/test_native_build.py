@@ -33,7 +33,7 @@ def test_the_tests_run_with_the_core_where_it_can_be_built():
 
 def test_it_can_be_turned_off(monkeypatch):
     monkeypatch.setenv("FLURM_NATIVE", "0")
-    assert native._load(build.digest()) == (None, "off (FLURM_NATIVE=0): all runs in Python")
+    assert native._load(build.digest()) == (None, "off (FLURM_NATIVE=0): using the pure Python implementation")
 
 
 def test_without_a_compiler_building_says_why(monkeypatch, tmp_path):
@@ -56,7 +56,7 @@ def test_a_release_with_other_c_goes_on_in_python_and_going_back_brings_the_core
 
     load = Loader(["protocol"], lambda _: False).load({"protocol.native": (path, newer)})
     try:
-        assert [module.core for module in both.USERS] == [None] * 3 and "of another release" in native.state()
+        assert [module.core for module in both.USERS] == [None] * 3 and "for another release" in native.state()
         assert unpack(ReturnCode, packed, NEWEST) == ReturnCode(7) and munge.inspect(KEY, text).payload == b"before"
     finally:
         load.undo()

@@ -299,7 +299,7 @@ def test_nonsense_on_an_open_connection_ends_it(nonsense):
         server.receive_data(nonsense)
         server.next_event()
     assert server.state is State.FAILED
-    with pytest.raises(DecodeError, match="after the end"):
+    with pytest.raises(DecodeError, match="after the connection was closed"):
         server.receive_data(message(Dbd.DBD_GET_STATS))
 
 
@@ -322,7 +322,7 @@ def test_a_client_does_not_go_on_with_an_opening_that_was_answered_with_nonsense
 
 def test_an_answer_that_nobody_asked_for_is_nonsense():
     client, _ = connected()
-    with pytest.raises(DecodeError, match="answers nothing"):
+    with pytest.raises(DecodeError, match="no request is outstanding"):
         tell(client, encoded_reply(PersistReply()))
     assert client.state is State.FAILED
 
@@ -340,7 +340,7 @@ def test_a_stream_that_ends_inside_a_message_is_an_error_one_that_ends_between_i
     _, server = connected()
     server.receive_data(message(Dbd.DBD_GET_STATS)[:-1])
     assert server.next_event() is None
-    with pytest.raises(DecodeError, match="1 bytes too early"):
+    with pytest.raises(DecodeError, match="1 bytes are missing"):
         server.receive_eof()
     _, server = connected()
     server.receive_eof()
@@ -357,9 +357,9 @@ def test_what_the_state_does_not_allow_is_our_own_fault():
     with pytest.raises(PersistError, match="OPENING"):
         client.initiate(INIT, ROOT, 1000)
     server.accept(event.version)
-    with pytest.raises(PersistError, match="answers nothing"):
+    with pytest.raises(PersistError, match="no request is outstanding"):
         server.reply()
-    with pytest.raises(PersistError, match="accepted before"):
+    with pytest.raises(PersistError, match="already accepted"):
         server.refuse(1)
 
 

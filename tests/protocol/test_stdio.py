@@ -131,14 +131,14 @@ def test_what_is_long_travels_in_packets_of_1024_bytes():
 @pytest.mark.parametrize(
     ("data", "told"),
     [
-        (encode_packet(Packet(0, 4, 0, b"x")), "no STDIN to send"),
-        (encode_packet(Packet(1, 5, 0, b"x")), "no task 5 as number 0"),
-        (encode_packet(Packet(1, 4, 1, b"x")), "no task 4 as number 1"),
-        (encode_packet(Packet(1, 4, 9, b"x")), "no task 4 as number 9"),
+        (encode_packet(Packet(0, 4, 0, b"x")), "STDIN packet from a node"),
+        (encode_packet(Packet(1, 5, 0, b"x")), "no task 5 with local task id 0"),
+        (encode_packet(Packet(1, 4, 1, b"x")), "no task 4 with local task id 1"),
+        (encode_packet(Packet(1, 4, 9, b"x")), "no task 4 with local task id 9"),
         (b"\0\x05" + bytes(8), "unknown packet type 5"),
-        (b"\0\1\0\4\0\0\0\0\4\1", "1025 bytes are more than 1024"),
-        (b"\0\1\0\4\0\0\xff\xff\xff\xff", "more than 1024"),
-        (b"\0\4\0\0\0\0\0\0\0\1x", "connection test with 1 bytes"),
+        (b"\0\1\0\4\0\0\0\0\4\1", "1025 bytes exceeds the limit of 1024"),
+        (b"\0\1\0\4\0\0\xff\xff\xff\xff", "exceeds the limit of 1024"),
+        (b"\0\4\0\0\0\0\0\0\0\1x", "connection test packet must be empty, found 1 bytes"),
     ],
 )
 def test_a_node_that_talks_nonsense_is_told_from_one_that_does_not(data, told):
@@ -159,14 +159,14 @@ def test_nothing_comes_behind_the_end_of_a_stream():
         said(srun, end)
     srun, step = pair()
     said(srun, step.end_output(STDOUT, 4))
-    with pytest.raises(DecodeError, match="behind the end of STDOUT of task 4"):
+    with pytest.raises(DecodeError, match="after the end of STDOUT of task 4"):
         said(srun, encode_packet(Packet(1, 4, 0, b"late")))
 
 
 def test_input_that_makes_no_sense_is_refused():
     for packet, told in (
-        (Packet(1, 4, ALL_TASKS, b"x"), "srun has no STDOUT"),
-        (Packet(0, 5, ALL_TASKS, b"x"), "task 5 does not run here"),
+        (Packet(1, 4, ALL_TASKS, b"x"), "STDOUT packet from srun"),
+        (Packet(0, 5, ALL_TASKS, b"x"), "task 5 does not run on this node"),
     ):
         _, step = pair()
         with pytest.raises(DecodeError, match=told):
@@ -175,8 +175,8 @@ def test_input_that_makes_no_sense_is_refused():
 
 def test_a_node_must_know_the_key_of_the_step_and_be_one_of_its_nodes():
     for init, told in (
-        (IoInit(Version.V24_11, 2, 1, 1, "another key"), "not that of this step"),
-        (IoInit(Version.V24_11, 2, 1, 1, None), "not that of this step"),
+        (IoInit(Version.V24_11, 2, 1, 1, "another key"), "does not match this step"),
+        (IoInit(Version.V24_11, 2, 1, 1, None), "does not match this step"),
         (IoInit(Version.V24_11, 3, 1, 1, KEY), "no node 3"),
         (IoInit(Version.V24_11, 2, 9, 1, KEY), "more streams"),
     ):
@@ -190,12 +190,12 @@ def test_an_opening_that_is_cut_short_altered_or_too_long_is_refused():
     for end in range(len(opening)):
         with pytest.raises(DecodeError):
             decode_init(opening[:end])
-    with pytest.raises(DecodeError, match="announced"):
+    with pytest.raises(DecodeError, match="declared length"):
         decode_init(opening + b"x")
     with pytest.raises(DecodeError, match="unknown protocol version"):
         decode_init(opening[:4] + b"\x12\x34" + opening[6:])
     srun = SrunStreams(KEY, {2: (0,)})
-    with pytest.raises(DecodeError, match="more than"):
+    with pytest.raises(DecodeError, match="exceeds the limit of"):
         said(srun, b"\x7f\xff\xff\xff")
 
 

@@ -166,7 +166,7 @@ def test_the_claims_of_a_token_stand_in_alphabetical_order_without_blanks():
 
 
 def test_an_empty_key_is_refused_and_none_is_ever_shown():
-    with pytest.raises(ValueError, match="an empty token key"):
+    with pytest.raises(ValueError, match="signing key is empty"):
         TokenKey(b"")
     assert "kkk" not in repr(ALICE)
 

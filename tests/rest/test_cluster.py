@@ -273,7 +273,7 @@ def test_sshare_prints_shares_and_a_version_that_there_is_not_is_told(served):
         served.printed(sshare, "--json=v9")
     with pytest.raises(CommandError, match="only for ping"):
         served.printed(scontrol, "--json show topology")
-    with pytest.raises(CommandError, match=r"from v0\.0\.45 on"):
+    with pytest.raises(CommandError, match=r"v0\.0\.45 or newer"):
         served.printed(scontrol, "--json=v0.0.44 show config")
 
 

@@ -271,7 +271,7 @@ def test_a_qos_is_found_and_removed_by_its_number(served):
 
 def test_who_asks_for_one_association_is_told_that_there_are_several(served):
     ask = served.door().ask
-    assert "name one" in ask("GET", f"{SLURMDB}/association?account=root").text
+    assert "narrow it to one" in ask("GET", f"{SLURMDB}/association?account=root").text
     assert not ask("GET", f"{SLURMDB}/association?account=root&user=").json["warnings"]
 
 
@@ -281,7 +281,7 @@ def test_a_user_who_is_listed_without_an_account_that_he_coordinates_is_told_tha
     for accounts, count in ((["kept", "dropped"], 0), (["kept"], 1)):
         user = {"name": "lp", "coordinators": [{"name": each} for each in accounts]}
         warnings = ask("POST", f"{SLURMDB}/users", {"users": [user]}).json["warnings"]
-        assert ["stays a coordinator of dropped" in each["description"] for each in warnings] == [True] * count
+        assert ["remains a coordinator of dropped" in each["description"] for each in warnings] == [True] * count
 
 
 @pytest.mark.parametrize("what", [{}, {"flags": ["DAILY"]}, {"core_count": 2}])

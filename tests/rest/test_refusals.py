@@ -55,9 +55,9 @@ def test_a_page_of_another_origin_changes_nothing_even_with_a_token(served):
 @pytest.mark.parametrize(
     ("body", "status", "words"),
     [
-        (b"{", 400, "no JSON"),
-        (b"[" * 100_000, 400, "no JSON"),
-        (b"\xff", 400, "no JSON"),
+        (b"{", 400, "as JSON"),
+        (b"[" * 100_000, 400, "as JSON"),
+        (b"\xff", 400, "as JSON"),
         (b"", 422, "expected a JSON object"),
         ({"script": "#!/bin/sh"}, 422, "either job or jobs"),
         (submission() | {"script": "true"}, 422, "#!"),
@@ -69,10 +69,10 @@ def test_a_page_of_another_origin_changes_nothing_even_with_a_token(served):
         (submission(cpus_per_task=70_000), 422, "to 65535"),
         (submission(time_limit={"set": True, "number": "x"}), 422, "job/time_limit"),
         (submission(name="a\0b"), 422, "NUL"),
-        (submission(name={}), 422, "expected a text"),
+        (submission(name={}), 422, "expected a string"),
         (submission(mail_type=["ENDE"]), 422, "did you mean 'END'"),
         (submission(memory_per_cpu=1, memory_per_node=1), 422, "not both"),
-        (submission(user_id="no such user"), 422, "that this host knows"),
+        (submission(user_id="no such user"), 422, "that exists on the controller's host"),
         (submission(crontab={"minute": "1"}), 422, "scrontab"),
         (submission(partition="nowhere"), 422, "invalid partition"),
         ({"script": "#!", "jobs": [{}, {"nodes": "x"}]}, 422, "jobs/1/nodes"),
@@ -109,10 +109,10 @@ def test_a_body_in_yaml_is_read_and_its_words_stay_as_they_are_written(served):
     ("body", "words"),
     [
         (b"job:\n  a: [", "in line"),
-        (b"a: &x [1]\nb: *x", "in the place of *x"),
-        (b"a: 1\n---\nb: 2", "one document"),
+        (b"a: &x [1]\nb: *x", "replace *x"),
+        (b"a: 1\n---\nb: 2", "one YAML document"),
         (b"[" * 99, "deep"),
-        (b"a: \x00", "can be printed"),
+        (b"a: \x00", "non-printable"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -128,8 +128,11 @@ def test_a_body_has_a_bound(served, monkeypatch):
 
 def test_what_is_not_there_says_so(served):
     ask = served.door().ask
-    assert said(ask("GET", "/slurm/v0.0.39/ping")) == (404, f"the versions are {', '.join(versions.BY_NAME)}")
-    assert said(ask("POST", f"{SLURM}/ping")) == (405, "this path takes GET")
+    assert said(ask("GET", "/slurm/v0.0.39/ping")) == (
+        404,
+        f"unknown API path or version; supported versions are {', '.join(versions.BY_NAME)}",
+    )
+    assert said(ask("POST", f"{SLURM}/ping")) == (405, "method not allowed; this path supports GET")
     for path in ("job/4711000", "node/n9", "partition/none", "reservation/none", "nothing"):
         assert ask("GET", f"{SLURM}/{path}").status == 404, path
 

@@ -70,7 +70,7 @@ def test_a_crontab_is_replaced_whole_or_not_at_all():
     site.limit("physics", max_submit_jobs=1)
     (old,) = site.ask(WRITE, crontab("@daily true\n")).job_ids
     assert site.ask(WRITE, crontab("@daily a\n@daily b\n")).lines == (2, 2)
-    assert site.ask(WRITE, crontab("0 0 31 2 * a\n"))[1].err_msg == "that time never comes"
+    assert site.ask(WRITE, crontab("0 0 31 2 * a\n"))[1].err_msg == "the crontab schedule never matches a valid date"
     assert site.job(old).recurs
     assert site.states(old, *site.ask(WRITE, crontab("@daily c\n")).job_ids) == "CANCELLED PENDING"
 

@@ -225,7 +225,7 @@ def test_the_forms_of_a_workload(tmp_path, data):
         ("", "no job"),
         (";\n1 2 3\n", "line 2"),
         ("JobID|State\n1|X\n", "no column submit"),
-        ("JobID|Submit|Elapsed|NCPUS\n1.0|5|00:10|1\n", "are steps"),
+        ("JobID|Submit|Elapsed|NCPUS\n1.0|5|00:10|1\n", "only steps"),
         (swf((0, "inf", 1, 1)), "line 2"),
     ],
 )

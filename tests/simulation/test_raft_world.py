@@ -78,7 +78,7 @@ def test_a_majority_that_never_comes_back_is_reported_as_a_cluster_that_does_not
     monkeypatch.setattr(Network, "heal", lambda network: None)
     cuts = tuple(Fault(FaultKind.PARTITION, 100, 101, (name,)) for name in "abc")
     outcome = raft_world.run(msgspec.structs.replace(QUIET, faults=cuts))
-    assert outcome.problem.endswith("nobody leads")
+    assert outcome.problem.endswith("no leader was elected")
 
 
 def test_a_trace_tells_each_step_and_how_the_members_changed_in_it(tmp_path, capsys):

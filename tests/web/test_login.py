@@ -69,7 +69,7 @@ def test_flurm_login_prints_a_link_that_lets_its_user_in_until_he_logs_out(contr
     assert (visitor.post("/logout", {}).status, user_of(visitor), user_of(elsewhere)) == (303, "", OWN_NAME)
     visitor.cookie = copied
     assert user_of(visitor) == ""
-    assert "ended with a logout" in visitor.post("/login", {"token": link}).text
+    assert "revoked by a logout" in visitor.post("/login", {"token": link}).text
     assert visitor.get("/slurm/v0.0.45/ping", Authorization=f"Bearer {link.partition('#')[2]}").status == 401
 
 
@@ -141,8 +141,8 @@ def test_no_token_that_is_old_forged_or_nobodys_lets_in(controller, visitor):
     tokens = {
         "expired": token_of(env, "root", made_s=time.time() - 4000),
         "not made with this cluster's key": make_user_token(TokenKey(b"other"), "root", time.time()),
-        "does not know": token_of(env, "no-such-user"),
-        "not a token": "ü\0",
+        "does not exist": token_of(env, "no-such-user"),
+        "malformed token": "ü\0",
         "no token was given": " ",
     }
     for why, token in tokens.items():

@@ -48,7 +48,7 @@ def test_a_byte_behind_the_layout_fails_with_its_place(tmp_path):
     )
     done = wire("check", tmp_path)
     assert (done.exit_code, last_line(done)) == (1, "frames 2 exact 1 failed 1")
-    assert "frame 2: " in done.stdout and f"at byte {len(PING)}: 1 bytes behind the layout" in done.stdout
+    assert "frame 2: " in done.stdout and f"at byte {len(PING)}: 1 unexpected trailing bytes" in done.stdout
 
 
 def test_a_byte_that_is_written_differently_is_named_with_its_field(tmp_path):
@@ -117,7 +117,7 @@ def test_what_nobody_knows_is_unchecked_and_not_called_right(tmp_path):
     write(tmp_path, PING + foreign + PING, {"columns": COLUMNS, "frames": named})
     done = wire("check", tmp_path)
     assert (done.exit_code, last_line(done)) == (1, "frames 3 exact 1 unchecked 2")
-    assert "no reader for messages of kind 'telepathy'" in done.stdout
+    assert "no decoder for messages of kind 'telepathy'" in done.stdout
 
 
 def test_columns_may_be_missing_foreign_or_in_another_order(tmp_path):

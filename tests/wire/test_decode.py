@@ -88,7 +88,7 @@ def test_a_body_that_ends_too_early_is_shown_up_to_there():
     done = wire("decode", "-", stdin=cut)
     assert done.exit_code == 1
     assert done.stdout.count('account: "physics"') == 2
-    assert "[0]: JobInfo" in done.stdout and "...: JobInfo, the one that cannot be read" in done.stdout
+    assert "[0]: JobInfo" in done.stdout and "...: JobInfo (decoding failed here)" in done.stdout
     assert "cannot be decoded: RESPONSE_JOB_INFO.jobs[1]." in done.stdout
     assert "^^ byte " in done.stdout
     error = json.loads(wire("decode", "-", "--json", stdin=cut).stdout)["error"]
@@ -99,7 +99,7 @@ def test_a_wrong_length_in_the_header_is_told_and_the_body_shown_all_the_same():
     data = jobs(1, name="a name")
     done = wire("decode", "-", stdin=data[:10] + b"\0\0\0\1" + data[14:])
     assert done.exit_code == 1
-    assert 'name: "a name"' in done.stdout and "1 bytes announced" in done.stdout
+    assert 'name: "a name"' in done.stdout and "declared length is 1 bytes" in done.stdout
 
 
 def test_garbage_is_dumped_and_not_taken_for_anything():

@@ -47,7 +47,7 @@ def asked_for(record: JobDescription, uid: int, cluster: Cluster) -> dict[str, o
     text = "\n".join(lines)
     if len(text) > MOST_CHARACTERS:
         return Rejected(
-            Refusal.PATHNAME_TOO_LONG, f"#{terms.directive} lines have {MOST_CHARACTERS} characters at most"
+            Refusal.PATHNAME_TOO_LONG, f"#{terms.directive} directives are limited to {MOST_CHARACTERS} characters"
         )
     try:
         pool, size = _room(lines, cluster.pools)
@@ -80,12 +80,12 @@ def _room(lines: list[str], pools: Pools) -> tuple[str | None, int]:
         if (capacity := _CAPACITY.search(line)) is None:
             continue
         if (named := _POOL.search(line)) is None:
-            raise ValueError("a burst buffer's capacity= needs pool= in the same line")
+            raise ValueError("a burst buffer directive with capacity= needs pool= on the same line")
         if name not in (None, named[1]):
-            raise ValueError(f"a job's burst buffer lies in one pool, not in {name} and {named[1]}")
+            raise ValueError(f"a job can use only one burst buffer pool, but both {name} and {named[1]} were requested")
         name, size = named[1], _bytes_in(capacity[1])
         if (pool := pools.named(name)) is None and pools.known is not None:
-            raise ValueError(f"there is no burst buffer pool {name}: `scontrol show burst` names them")
+            raise ValueError(f"unknown burst buffer pool {name}; `scontrol show burst` lists the pools")
         total += size if pool is None else pool.rounded(size)
     return name, min(total, LARGEST)
 

@@ -107,7 +107,7 @@ def _copy(
     if not isinstance(call, Call) or not isinstance(call.command, c.SubmitJob):
         return call if isinstance(call, Rejected) else Rejected(Refusal.INTERNAL)
     if call.command.spec.burst_buffer:
-        return Rejected(Refusal.NOT_SUPPORTED, "a job with a burst buffer runs only at its origin")
+        return Rejected(Refusal.NOT_SUPPORTED, "a job with a burst buffer runs only at its origin cluster")
     return acceptance.check(context.cluster, call.command.with_(strict=True)) or call.command
 
 

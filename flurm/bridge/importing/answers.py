@@ -39,8 +39,8 @@ class Note(NamedTuple):
 def backlog(unreported: int) -> str:
     """What becomes of records that slurmctld has for the accounting daemon, and what to do."""
     return (
-        f"slurmctld has {unreported} records that slurmdbd has not got, and sacct would lack those jobs: "
-        "have slurmdbd run until `sdiag` gives 0 as DBD Agent queue size"
+        f"slurmctld has {unreported} records that it has not sent to slurmdbd, so sacct would miss those jobs; keep "
+        "slurmdbd running until `sdiag` shows a DBD Agent queue size of 0"
     )
 
 

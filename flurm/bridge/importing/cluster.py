@@ -95,7 +95,10 @@ def cluster_of(
         jobs_changed_s=configure.now_s,
         nodes_changed_s=configure.now_s,
     )
-    text = "its first node goes on managing its steps: sacct gets no later one, nor usage or exit code of any"
+    text = (
+        "its first node continues to manage its steps (stepmgr), so sacct will not show new steps, or the usage "
+        "and exit code of any step"
+    )
     build.differs += [Note(f"job {job_id}", text) for job_id, steps in sorted(cluster.steps.items()) if steps.manager]
     return Imported(
         cluster, build.blobs, tuple(build.taken), tuple(build.differs), tuple(build.left), build.told_in_part
@@ -107,13 +110,15 @@ def _take_reservations(build: Building, answers: Answers) -> None:
         known, about = reservation_of(info, place, answers.asked_s), f"reservation {info.name}"
         recorded = in_its_row(known, answers.reserved)
         if recorded is None and build.cluster.accounting.keeper == "daemon" and not known.has("TIME_FLOAT"):
-            build.differs.append(Note(about, "the accounting daemon has not told of it: sacct may not name it"))
+            build.differs.append(
+                Note(about, "not found in the accounting database; sacct may not show the reservation's name")
+            )
         table = build.cluster.reservations.set(known.name, recorded or known)
         next_id = max(known.id, *(each.id for each in table.values())) + 1
         build.cluster = build.cluster.with_(reservations=table, next_reservation=next_id)
         build.taken.append(f"{about}: {info.node_list or info.licenses}")
         if info.burst_buffer:
-            build.differs.append(Note(about, f"reserves no burst buffer any more: it had {info.burst_buffer}"))
+            build.differs.append(Note(about, f"its reserved burst buffer space ({info.burst_buffer}) is not imported"))
 
 
 def _next_priority(cluster: Cluster) -> int:
@@ -130,9 +135,9 @@ def _take_nodes(build: Building, answers: Answers) -> None:
         if known is None and states.is_dynamic(info):
             known = states.joined(info, len(build.cluster.node_order))
             build.cluster = build.cluster.with_(node_order=(*build.cluster.node_order, name))
-            build.taken.append(f"node {name}: joined at run time")
+            build.taken.append(f"node {name}: dynamic node")
         if known is None:
-            build.left.append(Note(f"node {name}", "slurm.conf does not name it"))
+            build.left.append(Note(f"node {name}", "not defined in slurm.conf"))
             continue
         node = states.node_of(info, known, build.cluster)
         build.cluster = put_node(build.cluster, node)
@@ -140,10 +145,10 @@ def _take_nodes(build: Building, answers: Answers) -> None:
             words = [node.state.name.lower()] + [str(f.name).lower() for f in NodeFlag if f and node.flags & f]
             build.taken.append(f"node {name}: {'+'.join(words)}, reason {node.reason!r}")
         if flags := states.uncarried_flags(info, build.cluster):
-            build.differs.append(Note(f"node {name}", f"{', '.join(flags)}: does not go on"))
+            build.differs.append(Note(f"node {name}", f"these state flags are not imported: {', '.join(flags)}"))
     for name in build.cluster.node_order:
         if name not in told:
-            build.differs.append(Note(f"node {name}", "in slurm.conf, and slurmctld does not know it yet"))
+            build.differs.append(Note(f"node {name}", "defined in slurm.conf but not yet known to slurmctld"))
     build.cluster = with_members(build.cluster, build.cluster.configured_s)
 
 
@@ -154,11 +159,13 @@ def _take_partitions(build: Building, answers: Answers, set_features: Mapping[st
         partition, changed = states.changed_partition(info, build.cluster, set_features)
         if not changed:
             continue
-        build.taken.append(f"partition {partition.name}: {', '.join(changed)} as changed at run time")
+        build.taken.append(f"partition {partition.name}: {', '.join(changed)} changed at run time")
         build.cluster = build.cluster.with_(partitions=build.cluster.partitions.set(partition.name, partition))
     for name in build.cluster.partitions:
         if name not in told:
-            build.differs.append(Note(f"partition {name}", "in slurm.conf, and slurmctld does not have it: it is back"))
+            build.differs.append(
+                Note(f"partition {name}", "missing from slurmctld but defined in slurm.conf, so it is recreated")
+            )
     build.cluster = with_members(build.cluster, build.cluster.configured_s)
 
 
@@ -176,7 +183,9 @@ def _take_exclusions(build: Building, answers: Answers) -> None:
         command = KeepPowered(now_s=build.cluster.configured_s, user_id=0, what=what, words=words)
         build.cluster, reply, _ = apply(build.cluster, command)
         if isinstance(reply, Rejected):
-            build.left.append(Note(f"{key}={','.join(words)}", "is not understood: as in slurm.conf"))
+            build.left.append(
+                Note(f"{key}={','.join(words)}", "the value from slurmctld is invalid; using the value in slurm.conf")
+            )
         else:
             build.taken.append(f"{key}={','.join(words)}")
 
@@ -194,11 +203,13 @@ def _take_epilog(build: Building, info: JobInfo) -> None:
     ran = replace(info, nodes=info.job_resrcs.nodes)
     had = allocation_of(ran, build.cluster)
     if had is None:
-        build.differs.append(Note(f"job {job.id}", "was COMPLETING: EpilogSlurmctld is not run anew"))
+        build.differs.append(Note(f"job {job.id}", "was COMPLETING; EpilogSlurmctld will not run again"))
         return
     job = job.with_(allocation=job.allocation or had, node_names=node_names(ran, had, build.cluster))
     build.cluster = put(*programs.after_end(build.cluster, job, build.cluster.configured_s))
-    build.differs.append(Note(f"job {job.id}", "was COMPLETING: EpilogSlurmctld is run anew, as it may not have ended"))
+    build.differs.append(
+        Note(f"job {job.id}", "was COMPLETING; EpilogSlurmctld will run again because it may not have finished")
+    )
 
 
 def _without_epilog(info: JobInfo) -> JobInfo:
@@ -223,7 +234,10 @@ def _take_jobs(build: Building, answers: Answers, user_name: UserName) -> None:
     for info in answers.jobs:
         problem = problems[job_id_of(info)]
         if not problem and waits_to_start(info) and any(problems.get(part, "unknown") for part in parts_of(info)):
-            problem = f"waits as part of heterogeneous job {info.het_job_id}, of which another part cannot be taken"
+            problem = (
+                f"is a pending component of heterogeneous job {info.het_job_id}, which has another component "
+                "that cannot be imported"
+            )
         if problem:
             build.left.append(Note(f"job {job_id_of(info)}", problem))
         else:
@@ -244,7 +258,7 @@ def _take_configuring(build: Building, job: Job) -> None:
         build.cluster, job = programs.before_start(build.cluster, job, build.cluster.configured_s)
         build.cluster = stages.settle(Outcome(put(build.cluster, job)), build.cluster.configured_s).cluster
     if job.launch == "wanted":
-        build.differs.append(Note(f"job {job.id}", "was about to be launched, and is launched again"))
+        build.differs.append(Note(f"job {job.id}", "was about to be launched; FLURM will repeat the launch"))
 
 
 def _without_missing_parts(cluster: Cluster) -> Cluster:

@@ -27,7 +27,7 @@ def with_crontabs(cluster: Cluster, answers: Answers) -> tuple[Cluster, list[Not
             continue
         kept, told = saved.find(answers.saved, job.id, info), answers.crontabs.get(info.user_id)
         if kept is None or told is None or not kept.job_details.details_crontab_entry.set:
-            text = "of scrontab: runs this time, and again once its owner has given his crontab anew"
+            text = "this scrontab job will run once, but will not recur until its owner reinstalls the crontab"
             notes.append(Note(f"job {job.id}", text))
             continue
         entry = kept.job_details.details_crontab_entry

@@ -250,7 +250,7 @@ def changed_partition(
     elif "nodes" in changes:
         changes["node_sets"] = ()
     if configured is None:
-        return known.with_(**changes), ["all of it"]
+        return known.with_(**changes), ["all settings"]
     different = {name: value for name, value in changes.items() if value != getattr(known, name)}
     return known.with_(**different), sorted(different)
 

@@ -42,7 +42,7 @@ def why_not(cluster: Cluster, info: JobInfo, answers: Answers) -> str | None:
     """Why a job cannot be taken; None where it can."""
     base = info.job_state & 0xFF
     if base > _MOST_STATE or info.job_state & JobStateFlag.REVOKED:
-        return "belongs to a federation, of which FLURM knows nothing"
+        return "belongs to a federation; federated jobs cannot be imported"
     named = [part for part in (info.partition or "").split(",") if part]
     if not any(part in cluster.partitions for part in named):
         return f"partition {info.partition} is in neither slurm.conf nor slurmctld"
@@ -50,9 +50,9 @@ def why_not(cluster: Cluster, info: JobInfo, answers: Answers) -> str | None:
         return None
     kept = saved.find(answers.saved, job_id_of(info), info)
     if not info.batch_flag and not (kept and kept.alloc_resp_port):
-        return "an allocation of salloc or srun that waits: its command has to be given again"
+        return "pending salloc or srun allocations cannot be imported; run the command again"
     if runs_script(info) and _script_owner(info) not in answers.scripts:
-        return "slurmctld does not give its script"
+        return "slurmctld did not return its batch script"
     return None
 
 
@@ -76,7 +76,7 @@ def take_job(build: Building, answers: Answers, info: JobInfo, tasks: int, user_
     try:
         job = job_of(info, spec, script, build.cluster, array, answers.asked_s)
     except LookupError:
-        build.left.append(Note(about, f"runs on {info.nodes}, of which slurm.conf names none"))
+        build.left.append(Note(about, f"runs on nodes that are not defined in slurm.conf: {info.nodes}"))
         return
     job = _with_one_qos(build, answers, job if kept is None else _with_kept(job, kept, build.cluster))
     job = _with_threads(_with_default_memory(job, build.cluster), info, build.cluster)
@@ -85,10 +85,13 @@ def take_job(build: Building, answers: Answers, info: JobInfo, tasks: int, user_
         job = _with_prolog(build, answers, job)
     job = job.with_(has_fixed_priority=bool(kept and kept.direct_set_prio and info.priority))
     if job.is_pending and any(name not in build.cluster.reservations for name in names_in(job.spec)):
-        build.differs.append(Note(about, f"asks for reservation {job.spec.reservation}, which there is not: held"))
+        build.differs.append(Note(about, f"held because its reservation {job.spec.reservation} does not exist"))
         job = held(job)
     if job.is_pending and kept is None and _lacks_arguments(info, answers):
-        text = "its script takes arguments, which slurmctld does not tell: held; submit it again, or release it"
+        text = (
+            "held because slurmctld does not report the arguments of its script; submit it again, or "
+            "release it to run without them"
+        )
         build.differs.append(Note(about, text))
         job = held(job)
     job = _with_group(build, job)
@@ -120,9 +123,9 @@ def _with_kept(job: Job, kept: JobRecord, cluster: Cluster) -> Job:
 
 def _with_prolog(build: Building, answers: Answers, job: Job) -> Job:
     """A batch job that waits for the Prolog of a node. Under DeferBatch nobody has sent its script yet."""
-    text = "its Prolog still runs: on its first node that has BatchStartTimeout and half an hour"
+    text = "its Prolog is still running and must finish on the first node within BatchStartTimeout plus 30 minutes"
     if answers.defers_scripts:
-        job, text = job.with_(launch="wanted"), f"{text}; its script waits for the Prolog of no other node"
+        job, text = job.with_(launch="wanted"), f"{text}; its script will not wait for the Prolog on other nodes"
     build.differs.append(Note(f"job {job.id}", text))
     return job
 
@@ -132,7 +135,9 @@ def _with_one_qos(build: Building, answers: Answers, job: Job) -> Job:
         return job
     chosen = terms.with_one_qos(job, (answers.usage and answers.usage.qos_list) or ())
     if not job.state.is_finished:
-        build.differs.append(Note(f"job {job.id}", f"a job has one QOS: of {job.spec.qos} it keeps {chosen.spec.qos}"))
+        build.differs.append(
+            Note(f"job {job.id}", f"FLURM supports one QOS per job; using {chosen.spec.qos} out of {job.spec.qos}")
+        )
     return chosen
 
 
@@ -168,7 +173,11 @@ def _with_group(build: Building, job: Job) -> Job:
     if why is None:
         return job
     waits = job.state is JobState.PENDING
-    text = "held; `scontrol release` lets it run with that group" if waits else "runs on, and is held if it is requeued"
+    text = (
+        "held; `scontrol release` allows it to run with that group"
+        if waits
+        else "the job keeps running, but will be held if it is requeued"
+    )
     build.differs.append(Note(f"job {job.id}", f"{why}: {text}"))
     return held(job.with_(spec=doubted(job.spec))) if waits else job
 
@@ -195,10 +204,13 @@ def _with_blobs(build: Building, answers: Answers, job: Job, info: JobInfo) -> J
     if environment is None:
         environment = login_environment(job)
         if job.is_pending:
-            text = "its environment is not known: starts with its user's login environment, as with --export=NONE"
+            text = (
+                "its environment is not known, so it will start with the user's login "
+                "environment, as with --export=NONE"
+            )
             build.differs.append(Note(f"job {job.id}", text))
         elif not job.state.is_finished and job.spec.requeue:
-            text = "its environment is not known: were it requeued, it would start with its user's login environment"
+            text = "its environment is not known; if requeued, it will start with the user's login environment"
             build.differs.append(Note(f"job {job.id}", text))
     return job.with_(
         script=job.script.with_(
@@ -216,14 +228,15 @@ def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:
     if job.is_pending and (gone := [name for name in job.spec.partitions if name not in cluster.partitions]):
         notes.append(f"partition {','.join(gone)} is in neither slurm.conf nor slurmctld")
     if not job.state.is_finished and (lacking := _lacking_licenses(job, cluster)):
-        waits = "it waits" if job.is_pending else "were it requeued, it would wait"
+        waits = "the job stays pending" if job.is_pending else "if requeued, the job will stay pending"
         notes.append(
-            f"slurm.conf has no license {lacking}, and resources.yaml is not read: {waits} until Licenses names that"
+            f"slurm.conf has no license {lacking}, and FLURM does not read resources.yaml: {waits} until the "
+            "license is added to Licenses"
         )
     if runs and not info.batch_flag and not job.is_awaited:
-        notes.append("an allocation of salloc or srun: they are not told when another ends it")
+        notes.append("its salloc or srun process will not be notified if the allocation is ended from elsewhere")
     elif runs and runs_script(info) and job.script.digest is None:
-        notes.append("slurmctld does not give its script: it runs on, and is not requeued")
+        notes.append("slurmctld did not return its batch script; the job keeps running but cannot be requeued")
     return notes
 
 

@@ -29,7 +29,7 @@ def with_usage(cluster: Cluster, answers: Answers) -> tuple[Cluster, list[Note]]
         qos_usage=Map({number: bill for number, bill in qos_usage.items() if bill}),
         ranking=cluster.ranking.with_(reckoned_s=answers.asked_s),
     )
-    text = "begins anew: the accounting daemon did not answer"
+    text = "reset to zero because the accounting daemon did not respond"
     return cluster, [Note(f"usage of {name}", text) for name in told.tres_names if name not in known]
 
 

@@ -38,12 +38,21 @@ def with_reasons(cluster: Cluster, told: Iterable[JobInfo], now_s: int) -> tuple
         if info.dependency:
             job, lost = _with_dependencies(cluster, job, info.dependency)
             if lost:
-                text = f"depends on {lost}, which FLURM cannot test: held; `scontrol release {job.id}` lets it go"
+                text = (
+                    f"held because FLURM cannot evaluate its dependency {lost}; release it with "
+                    f"`scontrol release {job.id}`"
+                )
                 notes.append(Note(f"job {job.id}", text))
         if job.reason is Reason.BAD_CONSTRAINTS and job.hold == "user":
             cluster, priority = first_priority(cluster, job.spec, held=False)
             job = job.with_(priority=priority, hold=None)
-            notes.append(Note(f"job {job.id}", "no node has what it asks for: not held, it starts when one has"))
+            notes.append(
+                Note(
+                    f"job {job.id}",
+                    "no node satisfies its request; the job is not held and will start when a "
+                    "suitable node is available",
+                )
+            )
         if not job.completing:
             job = waiting_reason(cluster, job, now_s)
         cluster = put(cluster, job)

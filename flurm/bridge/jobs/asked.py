@@ -84,7 +84,9 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
     if not fields.keys().isdisjoint(asks.TEXTS) and (code := _refusal_of_gres(fields, context)):
         return Rejected(code)
     if record.tres_per_task and not all(map(_OF_A_TASK.match, record.tres_per_task.split(","))):
-        return Rejected(Refusal.INVALID_TRES, "--tres-per-task takes cpu and gres/NAME; licenses go by --licenses")
+        return Rejected(
+            Refusal.INVALID_TRES, "--tres-per-task accepts only cpu and gres/NAME; request licenses with --licenses"
+        )
     if record.begin_time > _LAST_BEGIN_S:
         fields["begin_s"] = _LAST_BEGIN_S
     bound_wait_for_switches(fields, context.config.max_switch_wait)
@@ -145,7 +147,8 @@ def _add_node_counts(fields: Changes, text: str) -> Rejected | None:
     mask = parse_tasks(text, _MOST_NODES + 1)
     if mask is None or mask.bit_count() > _MOST_COUNTS:
         return Rejected(
-            Refusal.INVALID_NODE_COUNT, f"--nodes lists at most {_MOST_COUNTS} numbers, up to {_MOST_NODES}"
+            Refusal.INVALID_NODE_COUNT,
+            f"--nodes accepts at most {_MOST_COUNTS} node counts, each no larger than {_MOST_NODES}",
         )
     if mask.bit_length() - 1 == fields.get("max_nodes"):
         fields["node_counts"] = tuple(bits_of(mask))

@@ -56,7 +56,7 @@ def write(request: wire.CrontabUpdateRequest, context: Context) -> Answer | Mapp
         return Rejected(Refusal.USER_ID_MISSING)
     text, entries, blobs = request.crontab or "", [], {}
     if len(text) > MOST_CHARACTERS or len(request.jobs.job_req_list) > MOST_ENTRIES:
-        too_long = f"a crontab has at most {MOST_ENTRIES} entries and {MOST_CHARACTERS} characters"
+        too_long = f"a crontab can have at most {MOST_ENTRIES} entries and {MOST_CHARACTERS} characters"
         return to_wire(Form.NUMBER, CrontabSet(refusal=Rejected(Refusal.PATHNAME_TOO_LONG, too_long)), context)
     budget = RequestBudget(context.cluster)
     for record in descriptions_in(request):
@@ -85,10 +85,10 @@ def _job(
     record: wire.JobDescription, when: Recurrence, context: Context, budget: RequestBudget
 ) -> SubmitJob | Rejected:
     if record.array_inx or record.deadline:
-        return Rejected(Refusal.NOT_SUPPORTED, "a job that recurs is no array and has no deadline")
+        return Rejected(Refusal.NOT_SUPPORTED, "a scrontab job cannot be a job array or have a deadline")
     record.begin_time = next_s(when, context.now_s)
     if not record.begin_time or len(record.crontab_entry.cronspec or "") > 1024:
-        return Rejected(Refusal.INVALID_TIME_VALUE, "that time never comes")
+        return Rejected(Refusal.INVALID_TIME_VALUE, "the crontab schedule never matches a valid date")
     record.environment = record.environment or ["SLURM_GET_USER_ENV=1"]
     job = submission.command_of(record, context)
     if isinstance(job, Rejected):

@@ -227,7 +227,7 @@ def _number(field: str, value: Any) -> int:
     if number == float(NO_VAL64) or top <= number == NO_VAL:  # the nearest that Lua has
         return top - 2
     if not 0 <= number < top:
-        raise ValueError(f"{field} cannot be {value}")
+        raise ValueError(f"value {value} is out of range for job field {field}")
     return int(number)
 
 

@@ -30,7 +30,7 @@ def refusal(record: JobDescription, target: Target, jobs: list[Job], context: Co
     if 0 < record.end_time < context.now_s and any(job.state is JobState.RUNNING for job in jobs):
         return Rejected(Refusal.INVALID_TIME_VALUE)
     if (record.end_time or record.time_limit != NO_VAL) and all(map(_is_giving_way, jobs)):
-        return Rejected(Refusal.JOB_FINISHED, "the job is being preempted: it ends with its grace time")
+        return Rejected(Refusal.JOB_FINISHED, "the job is being preempted and will end when its grace time expires")
     if record.min_nodes == 0:
         return Rejected(Refusal.INVALID_NODE_COUNT)
     if record.cpus_per_task == 0:
@@ -38,7 +38,10 @@ def refusal(record: JobDescription, target: Target, jobs: list[Job], context: Co
     if record.partition and not record.partition.strip(","):
         return Rejected(Refusal.INVALID_PARTITION_NAME)
     if throttle(record) is not None and not _is_all_that_waits(context.cluster, target, jobs[0]):
-        return Rejected(Refusal.NOT_SUPPORTED, "ArrayTaskThrottle is for a whole array: give its id alone")
+        return Rejected(
+            Refusal.NOT_SUPPORTED,
+            "ArrayTaskThrottle applies to a whole array; specify the array's job id without a task id",
+        )
     return None
 
 
@@ -47,7 +50,7 @@ def refusal_of_devices(was: JobSpec, spec: JobSpec) -> Rejected | None:
     the two together are four nodes."""
     for ask in valid_asks_of(spec):
         if ask not in valid_asks_of(was) and not _suits_nodes(ask, spec):
-            text = f"{ask.in_all} of {ask.name} in all (TresPerJob) do not suit the job's NumNodes and Gres"
+            text = f"a total of {ask.in_all} {ask.name} (TresPerJob) is inconsistent with the job's NumNodes and Gres"
             return Rejected(Refusal.INVALID_GRES, text)
     return None
 

@@ -166,7 +166,7 @@ def _too_new(record: wire.StepCreateRequest, job: Job, context: Context) -> str 
     if not old or len(job.node_names) - len(old) >= _given(record.min_nodes, 1):
         return None
     ours, theirs = versions.name(context.version), versions.name(min(old.values()))
-    return f"srun {ours} cannot speak to slurmd {theirs} on {fold([*old])}: take an older srun"
+    return f"srun {ours} is too new for slurmd {theirs} on {fold([*old])}; use an older srun"
 
 
 def _beyond_limits(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
@@ -193,7 +193,7 @@ def _unbuilt_option(record: wire.StepCreateRequest, job: Job) -> str | None:
         if record.flags & (StepFlag.ASYNC | StepFlag.INTERACTIVE):
             return "`srun a : b` with --async or --interactive"
     elif (record.step_id.step_id != NO_VAL or record.step_het_grps) and not job.parts:
-        return "--het-group in a job of one part"
+        return "--het-group in a job that is not heterogeneous"
     if record.container_id:
         return "--container-id"
     return "--resv-ports" if record.resv_port_cnt != NO_VAL16 else None

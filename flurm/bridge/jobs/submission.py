@@ -99,7 +99,7 @@ def array_in(record: JobDescription, context: Context) -> ArrayRequest | Rejecte
         return None
     array = parse_array(record.array_inx, context.cluster.settings.max_array_size)
     if array is not None and 0 < (most := context.config.max_array_tasks) < array.tasks.bit_count():
-        return Rejected(Refusal.INVALID_ARRAY, f"an array may have {most} tasks")
+        return Rejected(Refusal.INVALID_ARRAY, f"a job array can have at most {most} tasks")
     return array or Rejected(Refusal.INVALID_ARRAY)
 
 
@@ -124,7 +124,10 @@ def in_parts(record: JobDescriptionList, context: Context, leader: _Maker, follo
             return Rejected(Refusal.USER_ID_MISSING)
         if parts and part.spec.buffer_bytes is not None:
             if each.burst_buffer not in (None, record.job_req_list[0].burst_buffer):
-                return Rejected(Refusal.INVALID_BURST_BUFFER_REQUEST, "only the first part of a job has a burst buffer")
+                return Rejected(
+                    Refusal.INVALID_BURST_BUFFER_REQUEST,
+                    "only the first component of a heterogeneous job can have a burst buffer",
+                )
             part = part.with_(spec=part.spec.with_(burst_buffer=None, buffer_pool=None, buffer_bytes=None))
         parts.append(part.with_(spec=part.spec.with_(requeue=parts[0].spec.requeue, mail_type=0)) if parts else part)
     return for_jobs(parts[0].with_(followers=tuple(parts[1:])))

@@ -97,7 +97,7 @@ class Moulds:
             script = Script(name=job.script.name, digest=job.script.digest)
             outline = Job(job.id, spec, script, state=job.state, partition=job.partition, priority=min(job.priority, 1))
             info = self._record(cluster, outline, user_name)
-            info.system_comment = f"only an outline of this job is shown: {error}"
+            info.system_comment = f"some fields of this job cannot be shown: {error}"
             return pack(info, self._version)
 
     def _cast(self, cluster: Cluster, jobs: list[Job], user_name: UserName) -> list[bytes]:

@@ -31,15 +31,21 @@ def find(method: str, path: str) -> tuple[str, int, Operation, str]:
     """The area, the version and the operation of a request, and what its path names. Raises Failure."""
     area, version_name, rest = [*re.sub("/+", "/", path).strip("/").split("/", 2), "", ""][:3]
     if (version := versions.BY_NAME.get(version_name)) is None:
-        raise Failure(f"the versions are {', '.join(versions.BY_NAME)}", Errno.ESLURM_REST_UNKNOWN_URL)
+        raise Failure(
+            f"unknown API path or version; supported versions are {', '.join(versions.BY_NAME)}",
+            Errno.ESLURM_REST_UNKNOWN_URL,
+        )
     fitting = [each for each in AREAS.get(area, ()) if each.since <= version and _fits(each.path, rest)]
     for each in fitting:
         if each.method == method:
             return area, version, each, rest.partition("/")[2].partition("/")[0] if "{" in each.path else ""
     if fitting:
         methods = " and ".join(sorted({each.method for each in fitting}))
-        raise Failure(f"this path takes {methods}", Errno.ESLURM_REST_UNKNOWN_URL_METHOD)
-    raise Failure(f"{version_name} has no such path: /openapi/v3 lists them", Errno.ESLURM_REST_UNKNOWN_URL)
+        raise Failure(f"method not allowed; this path supports {methods}", Errno.ESLURM_REST_UNKNOWN_URL_METHOD)
+    raise Failure(
+        f"API version {version_name} has no such path; see /openapi/v3 for the available paths",
+        Errno.ESLURM_REST_UNKNOWN_URL,
+    )
 
 
 def _fits(pattern: str, path: str) -> bool:
@@ -57,7 +63,7 @@ def carry_out(operation: Operation, call: Call, query: dict[str, Any], body: Any
     except TurnedDown as refusal:
         remark = Remark(str(refusal).strip(), refusal.number, operation.route)
     except Unreachable as error:
-        remark = Remark(f"the keeper of accounts does not answer: {error}", Errno.ESLURM_DB_CONNECTION)
+        remark = Remark(f"accounting storage is not responding: {error}", Errno.ESLURM_DB_CONNECTION)
     except EncodeError as error:
         remark = Remark(f"{error.field.replace('_', ' ')} is out of range", Errno.ESLURM_DATA_CONV_FAILED)
     except HostlistError as error:
@@ -68,7 +74,7 @@ def carry_out(operation: Operation, call: Call, query: dict[str, Any], body: Any
 
 def _read(operation: Operation, call: Call, query: dict[str, Any], body: Any) -> None:
     if "\0" in call.name:
-        raise Failure("expected a name without the character NUL")
+        raise Failure("expected a name without NUL characters")
     if operation.body is None and body is not None:
         query = _with_body(query, body)
     call.query = operation.query.read(query, call.scene)
@@ -83,7 +89,7 @@ def _read(operation: Operation, call: Call, query: dict[str, Any], body: Any) ->
 def _with_body(query: dict[str, Any], body: Any) -> dict[str, Any]:
     """Where an operation has no body of its own, the keys of its query may come as one."""
     if not isinstance(body, dict):
-        raise Failure("expected no body, or a JSON object with the keys of the query")
+        raise Failure("expected an empty request body, or a JSON object of query parameters")
     if twice := sorted(query.keys() & body.keys()):
         raise Failure(f"expected {twice[0][:64]!r} in the query or in the body, not in both")
     return query | {key: str(each).lower() if isinstance(each, bool) else each for key, each in body.items()}
@@ -92,7 +98,7 @@ def _with_body(query: dict[str, Any], body: Any) -> dict[str, Any]:
 def _check_nothing_is_dropped(query: dict[str, Any], call: Call) -> None:
     """A filter that is misspelt or empty would let more pass."""
     if call.scene.warnings:
-        raise Failure(f"nothing was done: {call.scene.warnings.pop(0).description}")
+        raise Failure(f"request rejected: {call.scene.warnings.pop(0).description}")
     for key, given in query.items():
         if given is True or (key not in _MAY_BE_EMPTY and (given is None or not texts_of(given))):
-            raise Failure(f"nothing was done: {key} is empty", source=key)
+            raise Failure(f"request rejected: {key} is empty", source=key)

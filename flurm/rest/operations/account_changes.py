@@ -91,7 +91,10 @@ def _remove_other_coordinators(call: Call, account: wire.DbAccount) -> None:
         if named:
             _change(call, Dbd.DBD_REMOVE_ACCOUNT_COORDS, wire.DbdAccountCoords([account.name], USERS.named(name)))
         else:
-            call.scene.warn(f"{name} stays a coordinator of {account.name}: sacctmgr removes the last", "coordinators")
+            call.scene.warn(
+                f"{name} remains a coordinator of {account.name}; use sacctmgr to remove an account's last coordinator",
+                "coordinators",
+            )
 
 
 def _add_coordinator(call: Call, account: str | None, user: wire.DbCoord) -> None:
@@ -117,7 +120,9 @@ def _put_user(call: Call, user: wire.DbUser) -> None:
         _tell_other_accounts(call, name, {lowered(each.name or "") for each in user.coord_accts})
     changed = replace(user, name=user.old_name and user.name, old_name=None, assoc_list=None, wckey_list=None)
     if user.default_acct and not call.listed(ASSOCIATIONS.question, wire.DbAssocCond(user_list=[name])):
-        call.scene.warn(f"{name} has no association yet: the account of the first will be the default", "default")
+        call.scene.warn(
+            f"user {name} has no association yet; the first association will set the default account", "default"
+        )
         changed.default_acct = None
     _change(call, Dbd.DBD_MODIFY_USERS, wire.DbdModifyUsers(USERS.named(name), changed))
 
@@ -126,7 +131,10 @@ def _tell_other_accounts(call: Call, name: str | None, named: set[str]) -> None:
     """Those that a user coordinates beside the named ones."""
     there = (each for found in call.listed(USERS.question, USERS.named(name)) for each in found.coord_accts or ())
     for account in (each.name for each in there if each.direct and each.name not in named):
-        call.scene.warn(f"{name} stays a coordinator of {account}: change the account's coordinators", "coordinators")
+        call.scene.warn(
+            f"{name} remains a coordinator of {account}; update the account's coordinators to remove the user",
+            "coordinators",
+        )
 
 
 def _add_association(call: Call, place: wire.DbAssocMembers) -> None:
@@ -154,7 +162,10 @@ def _put_qos(call: Call, qos: wire.DbQos) -> None:
             raise Failure(f"there is no QOS with the id {qos.id}", Errno.ESLURM_INVALID_QOS, "id")
         qos.name = qos.name or owner
         if lowered(qos.name or "") != owner:
-            call.scene.warn(f"'id' has no effect: {qos.id} is not that of {qos.name!r:.66}, and the name counts", "id")
+            call.scene.warn(
+                f"'id' has no effect: {qos.id} is not the id of QOS {qos.name!r:.66}, and the name takes precedence",
+                "id",
+            )
     if _is_there(call, QOS, qos.name):
         _change(call, Dbd.DBD_MODIFY_QOS, wire.DbdModifyQos(QOS.named(qos.name), replace(qos, name=None)))
     else:
@@ -163,7 +174,7 @@ def _put_qos(call: Call, qos: wire.DbQos) -> None:
 
 def _put_wckey(call: Call, key: wire.DbWckey) -> None:
     if key.name == "":  # slurmdbd lists one for each user who has run a job without a key
-        call.scene.warn(f"the key without a name of {(key.user or '')[:64]!r} is left out", "wckeys")
+        call.scene.warn(f"ignoring a wckey without a name for user {(key.user or '')[:64]!r}", "wckeys")
         return
     _change(call, Dbd.DBD_ADD_WCKEYS, wire.DbdWckeys([replace(key, cluster=key.cluster or call.config.cluster_name)]))
 
@@ -178,7 +189,9 @@ def _put_tres(call: Call, kinds: list[wire.DbTresNoalloc]) -> None:
     new = [replace(each, count=0) for each in kinds if (each.type, each.name or "") not in known]
     for name in (tres.name(each.type or "", each.name) for each in new):
         if not re.match(f"({'|'.join(_NAMED_TRES)})/.", name, re.IGNORECASE):
-            raise Failure(f"a new TRES has a name and one of the types {', '.join(_NAMED_TRES)}: {name[:64]!r} has not")
+            raise Failure(
+                f"invalid TRES {name[:64]!r}: a new TRES needs a name and one of the types {', '.join(_NAMED_TRES)}"
+            )
     if new:
         _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres(new))
 
@@ -192,7 +205,9 @@ def _put_all(things: Things, put: Callable[[Call, Any], None]) -> Operation:
         _commit(call)
 
     name = things.key.lower()
-    return Operation(f"POST {name}/", f"post_{name}", f"Add or change {things.key}", function, body=_sent_back(things))
+    return Operation(
+        f"POST {name}/", f"post_{name}", f"Create or update {things.key}", function, body=_sent_back(things)
+    )
 
 
 def _sent_back(things: Things) -> Shape:
@@ -281,7 +296,7 @@ def _add_everywhere(number: int, key: str) -> Callable[[Call], Result]:
 def _removed(call: Call, number: int, cond: Any) -> Result:
     answer = _change(call, number, cond)
     if not (names := getattr(answer, "items", None)):
-        call.scene.warn("found nothing to remove")
+        call.scene.warn("no matching records to delete")
     _commit(call)
     return {"removed": names}
 
@@ -291,7 +306,9 @@ def _removal(route: str, name: str, things: Things, number: int, key: str = "") 
         return _removed(call, number, things.named(things.in_path(call)))
 
     answer = (Row(key, TEXTS, "removed"),) if key else ()
-    return Operation(f"DELETE {route}", f"delete_{name}", f"Remove one of the {things.key}", function, answer)
+    return Operation(
+        f"DELETE {route}", f"delete_{name}", f"Delete one {things.key.removesuffix('s')}", function, answer
+    )
 
 
 def _remove_associations(call: Call) -> Result:
@@ -299,19 +316,24 @@ def _remove_associations(call: Call) -> Result:
     if not (
         cond.acct_list or cond.user_list or cond.id_list or cond.parent_acct_list or any(cond.partition_list or ())
     ):
-        raise Failure("expected account, user, id, partition or parent_account: this would remove all")
+        raise Failure(
+            "specify account, user, id, partition or parent_account; a request without a filter would "
+            "delete all associations"
+        )
     return _removed(call, Dbd.DBD_REMOVE_ASSOCS, cond)
 
 
 def _remove_association(call: Call) -> Result:
     if (count := len(call.listed(ASSOCIATIONS.question, call.query))) > 1:
-        raise Failure(f"that means {count} associations: name one", Errno.ESLURM_DATA_AMBIGUOUS_MODIFY)
+        raise Failure(
+            f"the filter matches {count} associations; it must match exactly one", Errno.ESLURM_DATA_AMBIGUOUS_MODIFY
+        )
     return _remove_associations(call)
 
 
 _REGISTRY = [row for row in EVERYTHING if row.key != "instances"]
 _LISTS = sent_back("config_req", _REGISTRY)
-_INSTANCES = unheeded(EVERYTHING[-1], "FLURM keeps no list of them")
+_INSTANCES = unheeded(EVERYTHING[-1], "FLURM does not store a separate list of cloud instances")
 _UNREAD = sent_back("config_req", [row._replace(kind=Unread(row.kind)) for row in _REGISTRY], _INSTANCES)
 _AMENDED = (Row("results", TEXTS),)
 _AMENDMENTS = Shape(
@@ -328,23 +350,26 @@ OPERATIONS = (
     _put_all(QOS, _put_qos),
     _put_all(WCKEYS, _put_wckey),
     _put_all(CLUSTERS, _put_cluster),
-    Operation("POST tres/", "post_tres", "Have more resources tracked", _add_tres, body=_sent_back(TRES)),
-    Operation("POST config", "post_config", "Add or change all of the registry", _put_everything, body=_UNREAD),
-    Operation("POST job/{job_id}", "post_job", "Change a job of the history", _amend_one, _AMENDED,
+    Operation("POST tres/", "post_tres", "Add trackable resources (TRES)", _add_tres, body=_sent_back(TRES)),
+    Operation("POST config", "post_config", (
+"Create or update clusters, accounts, "
+"users, associations and QOS"
+), _put_everything, body=_UNREAD),
+    Operation("POST job/{job_id}", "post_job", "Update a job's accounting record", _amend_one, _AMENDED,
         body=AMENDMENT, since=44),
-    Operation("POST jobs/", "post_jobs", "Change jobs of the history", _amend_many, _AMENDED,
+    Operation("POST jobs/", "post_jobs", "Update job accounting records", _amend_many, _AMENDED,
         body=_AMENDMENTS, since=44),
-    Operation("POST accounts_association/", "post_accounts_association", "Add accounts as sacctmgr does",
+    Operation("POST accounts_association/", "post_accounts_association", "Add accounts with associations",
         _add_everywhere(Dbd.DBD_ADD_ACCOUNTS_COND, "accounts"), (Row("added_accounts", TEXT),), body=ADDED["accounts"]),
-    Operation("POST users_association/", "post_users_association", "Add users to accounts as sacctmgr does",
+    Operation("POST users_association/", "post_users_association", "Add users with associations",
         _add_everywhere(Dbd.DBD_ADD_USERS_COND, "users"), (Row("added_users", TEXT),), body=ADDED["users"]),
     _removal("account/{account_name}", "account", ACCOUNTS, Dbd.DBD_REMOVE_ACCOUNTS, "removed_accounts"),
     _removal("user/{name}", "user", USERS, Dbd.DBD_REMOVE_USERS),
     _removal("qos/{qos}", "single_qos", QOS, Dbd.DBD_REMOVE_QOS, "removed_qos"),
     _removal("wckey/{id}", "wckey", WCKEYS, Dbd.DBD_REMOVE_WCKEYS, "deleted_wckeys"),
     _removal("cluster/{cluster_name}", "cluster", CLUSTERS, Dbd.DBD_REMOVE_CLUSTERS, "deleted_clusters"),
-    Operation("DELETE associations/", "delete_associations", "Remove the associations that a filter means",
+    Operation("DELETE associations/", "delete_associations", "Delete the associations that match a filter",
         _remove_associations, _PLACES, ASSOCIATIONS.query),
-    Operation("DELETE association/", "delete_association", "Remove one association",
+    Operation("DELETE association/", "delete_association", "Delete one association",
         _remove_association, _PLACES, ASSOCIATIONS.query),
 )  # fmt: skip

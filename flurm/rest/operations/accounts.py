@@ -126,19 +126,21 @@ def _instances(call: Call) -> Result:
 
 def _instance(call: Call) -> Result:
     if (found := _instances(call))["instances"] is not LEFT_OUT and (count := len(found["instances"])) > 1:
-        raise Failure(f"that means {count} instances: name one", Errno.ESLURM_DATA_AMBIGUOUS_QUERY)
+        raise Failure(
+            f"the filter matches {count} instances; it must match exactly one", Errno.ESLURM_DATA_AMBIGUOUS_QUERY
+        )
     return found
 
 
 def _association(call: Call) -> Result:
     if (count := len((found := ASSOCIATIONS.get(call))["associations"])) > 1:
-        call.scene.warn(f"that means {count} associations: name one, or ask associations/")
+        call.scene.warn(f"the filter matches {count} associations; narrow it to one, or use associations/")
     return found
 
 
 def _configuration(call: Call) -> Result:
     if not isinstance(answer := call.ask_keeper(Dbd.DBD_GET_CONFIG, wire.DbdGetConfig("slurmdbd.conf")), wire.DbdConf):
-        raise Failure("a slurmdbd before 26.05 does not tell it in this form", Errno.ESLURM_NOT_SUPPORTED)
+        raise Failure("this endpoint requires slurmdbd 26.05 or newer", Errno.ESLURM_NOT_SUPPORTED)
     return {"slurmdbd_conf": answer}
 
 
@@ -169,25 +171,36 @@ _OF_PLACES = ASSOCIATIONS.rows, ASSOCIATIONS.query
 _PINGS = (Row("pings", Many(Shape("slurmdbd_ping", *PING_ROWS))),)
 
 OPERATIONS = (
-    Operation("GET jobs/", "get_jobs", "Jobs of the history, with their steps", _jobs, JOBS.rows, JOBS.query),
-    Operation("GET job/{job_id}", "get_job", "A job of the history", _jobs, JOBS.rows),
-    _listing("accounts/", "accounts", "Accounts", ACCOUNTS),
-    _listing("account/{account_name}", "account", "An account", ACCOUNTS),
-    Operation("GET users/", "get_users", "Users", _users, USERS.rows, USERS.query),
-    Operation("GET user/{name}", "get_user", "A user", _users, USERS.rows, USERS.query),
-    _listing("associations/", "associations", "Associations with their limits", ASSOCIATIONS),
-    Operation("GET association/", "get_association", "One of them", _association, *_OF_PLACES),
-    _listing("qos/", "qos", "QOS with their limits", QOS),
-    _listing("qos/{qos}", "single_qos", "A QOS", QOS),
-    _listing("clusters/", "clusters", "Clusters", CLUSTERS),
-    _listing("cluster/{cluster_name}", "cluster", "A cluster", CLUSTERS),
-    _listing("wckeys/", "wckeys", "Keys of workloads", WCKEYS),
-    _listing("wckey/{id}", "wckey", "A key", WCKEYS),
-    _listing("tres/", "tres", "The resources that are tracked", TRES),
-    Operation("GET instances/", "get_instances", "What nodes in a cloud have been", _instances, *_OF_CLOUDS),
-    Operation("GET instance/", "get_instance", "What one of them has been", _instance, *_OF_CLOUDS),
-    Operation("GET conf", "get_conf", "The configuration", _configuration, (Row("slurmdbd_conf", KEEPER),), since=45),
-    Operation("GET config", "get_config", "All of the registry", _everything, EVERYTHING),
-    Operation("GET ping/", "get_ping", "Which keepers of accounts answer", _ping, _PINGS, since=42),
-    Operation("GET diag/", "get_diag", "Figures of their requests", _diag, (Row("statistics", ACCOUNTING_STATISTICS),)),
+    Operation("GET jobs/", "get_jobs", "List job and step accounting records", _jobs, JOBS.rows, JOBS.query),
+    Operation("GET job/{job_id}", "get_job", "Get a job's accounting record", _jobs, JOBS.rows),
+    _listing("accounts/", "accounts", "List accounts", ACCOUNTS),
+    _listing("account/{account_name}", "account", "Get an account", ACCOUNTS),
+    Operation("GET users/", "get_users", "List users", _users, USERS.rows, USERS.query),
+    Operation("GET user/{name}", "get_user", "Get a user", _users, USERS.rows, USERS.query),
+    _listing("associations/", "associations", "List associations and their limits", ASSOCIATIONS),
+    Operation("GET association/", "get_association", "Get an association", _association, *_OF_PLACES),
+    _listing("qos/", "qos", "List QOS and their limits", QOS),
+    _listing("qos/{qos}", "single_qos", "Get a QOS", QOS),
+    _listing("clusters/", "clusters", "List clusters", CLUSTERS),
+    _listing("cluster/{cluster_name}", "cluster", "Get a cluster", CLUSTERS),
+    _listing("wckeys/", "wckeys", "List workload characterization keys (wckeys)", WCKEYS),
+    _listing("wckey/{id}", "wckey", "Get a wckey", WCKEYS),
+    _listing("tres/", "tres", "List trackable resources (TRES)", TRES),
+    Operation("GET instances/", "get_instances", "List cloud node instances", _instances, *_OF_CLOUDS),
+    Operation("GET instance/", "get_instance", "Get a cloud node instance", _instance, *_OF_CLOUDS),
+    Operation(
+        "GET conf",
+        "get_conf",
+        "Get the accounting daemon's configuration",
+        _configuration,
+        (Row("slurmdbd_conf", KEEPER),),
+        since=45,
+    ),
+    Operation(
+        "GET config", "get_config", "Export clusters, accounts, users, associations and QOS", _everything, EVERYTHING
+    ),
+    Operation("GET ping/", "get_ping", "Ping the accounting daemons", _ping, _PINGS, since=42),
+    Operation(
+        "GET diag/", "get_diag", "Get accounting RPC statistics", _diag, (Row("statistics", ACCOUNTING_STATISTICS),)
+    ),
 )

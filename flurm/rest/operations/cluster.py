@@ -113,10 +113,10 @@ def _nodes(call: Call) -> Result:
 
 def _update_nodes(call: Call) -> None:
     if call.name and call.body.node_names and call.body.node_names != call.name:
-        call.scene.warn("'name' has no effect: the path names the node", "name")
+        call.scene.warn("'name' has no effect: the URL path selects the node", "name")
     call.body.node_names = call.name or call.body.node_names
     if not call.body.node_names:
-        raise Failure("expected the nodes in name", source="name")
+        raise Failure("specify the nodes to update in the 'name' field", source="name")
     call.ask(MessageType.REQUEST_UPDATE_NODE, call.body)
 
 
@@ -155,7 +155,9 @@ def _put_partitions(call: Call) -> None:
     """Those that exist are changed. They are made one after the other, up to the first that is refused."""
     if not all(re.fullmatch(r"[^\s,]+", wish.name or "") for wish in call.body.partitions):
         raise Failure(
-            "expected a name for each, without comma or blank", Errno.ESLURM_INVALID_PARTITION_NAME, "partitions"
+            "each partition needs a name without commas or whitespace",
+            Errno.ESLURM_INVALID_PARTITION_NAME,
+            "partitions",
         )
     answer = call.ask(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, ShowFlag.ALL))
     there = {each.name for each in answer.partition_array}
@@ -165,7 +167,7 @@ def _put_partitions(call: Call) -> None:
             call.ask(MessageType.REQUEST_CREATE_PARTITION if is_new else MessageType.REQUEST_UPDATE_PARTITION, wish)
         except TurnedDown as refusal:
             raise Failure(
-                f"{wish.name[:64]!r} and those after it are as they were: {refusal}", refusal.number
+                f"partition {wish.name[:64]!r} and the partitions after it were not changed: {refusal}", refusal.number
             ) from None
         there.add(wish.name)
 
@@ -260,35 +262,35 @@ _CHANGES = sent_back("partitions_mod_req", [Row("partitions", Many(PARTITION_CHA
 _LINE = Shape("create_node_req", Row("node_conf", TEXT, "extra"), make=wire.NodeUpdate)
 
 OPERATIONS = (
-    Operation("GET ping/", "get_ping", "Which controllers answer", _ping, (Row("pings", Many(_PING)),)),
-    Operation("GET diag/", "get_diag", "Figures of scheduler and requests", _diag, (Row("statistics", STATISTICS),)),
-    Operation("GET conf", "get_conf", "The configuration", _configuration, _CONFIGURATION, _TIME, since=45),
-    Operation("GET reconfigure/", "get_reconfigure", "Have the configuration read again", _reconfigure),
-    Operation("GET nodes/", "get_nodes", "The nodes that the user may see", _nodes, _NODES, SINCE),
-    Operation("GET node/{node_name}", "get_node", "A node", _nodes, _NODES, SINCE),
-    Operation("POST nodes/", "post_nodes", "Change, drain or resume nodes", _update_nodes, body=NODE_UPDATE),
-    Operation("POST node/{node_name}", "post_node", "Change, drain or resume a node", _update_nodes, body=NODE_UPDATE),
-    Operation("POST new/node/", "post_new_node", "Add nodes by a line of slurm.conf", _create_nodes,
+    Operation("GET ping/", "get_ping", "Ping the controllers", _ping, (Row("pings", Many(_PING)),)),
+    Operation("GET diag/", "get_diag", "Get scheduler and RPC statistics", _diag, (Row("statistics", STATISTICS),)),
+    Operation("GET conf", "get_conf", "Get the cluster configuration", _configuration, _CONFIGURATION, _TIME, since=45),
+    Operation("GET reconfigure/", "get_reconfigure", "Reload the configuration", _reconfigure),
+    Operation("GET nodes/", "get_nodes", "List the nodes visible to the user", _nodes, _NODES, SINCE),
+    Operation("GET node/{node_name}", "get_node", "Get a node", _nodes, _NODES, SINCE),
+    Operation("POST nodes/", "post_nodes", "Update, drain or resume nodes", _update_nodes, body=NODE_UPDATE),
+    Operation("POST node/{node_name}", "post_node", "Update, drain or resume a node", _update_nodes, body=NODE_UPDATE),
+    Operation("POST new/node/", "post_new_node", "Create nodes from a slurm.conf line", _create_nodes,
         body=_LINE, since=44),
-    Operation("DELETE node/{node_name}", "delete_node", "Remove a node that has no job", _delete_node),
-    Operation("GET partitions/", "get_partitions", "The partitions that the user may see", _partitions,
+    Operation("DELETE node/{node_name}", "delete_node", "Delete a node that has no jobs", _delete_node),
+    Operation("GET partitions/", "get_partitions", "List the partitions visible to the user", _partitions,
         _PARTITIONS, SINCE),
-    Operation("GET partition/{partition_name}", "get_partition", "A partition", _partitions, _PARTITIONS, SINCE),
-    Operation("POST partitions/", "post_partitions", "Make or change partitions", _put_partitions,
+    Operation("GET partition/{partition_name}", "get_partition", "Get a partition", _partitions, _PARTITIONS, SINCE),
+    Operation("POST partitions/", "post_partitions", "Create or update partitions", _put_partitions,
         body=_CHANGES, since=45),
-    Operation("DELETE partition/{partition_name}", "delete_partition", "Remove a partition", _delete_partition,
+    Operation("DELETE partition/{partition_name}", "delete_partition", "Delete a partition", _delete_partition,
         since=45),
-    Operation("GET reservations/", "get_reservations", "The reservations that the user may see", _reservations,
+    Operation("GET reservations/", "get_reservations", "List the reservations visible to the user", _reservations,
         _RESERVATIONS, _TIME),
-    Operation("GET reservation/{reservation_name}", "get_reservation", "A reservation", _reservations,
+    Operation("GET reservation/{reservation_name}", "get_reservation", "Get a reservation", _reservations,
         _RESERVATIONS, _TIME),
-    Operation("POST reservation", "post_reservation", "Make or change a reservation", _reserve_one,
+    Operation("POST reservation", "post_reservation", "Create or update a reservation", _reserve_one,
         (_WISHES,), body=Unread(RESERVATION_UPDATE), since=43),
-    Operation("POST reservations/", "post_reservations", "Make or change reservations", _reserve_many,
+    Operation("POST reservations/", "post_reservations", "Create or update reservations", _reserve_many,
         (_WISHES,), body=Unread(_RESERVED), since=43),
-    Operation("DELETE reservation/{reservation_name}", "delete_reservation", "Remove a reservation",
+    Operation("DELETE reservation/{reservation_name}", "delete_reservation", "Delete a reservation",
         _delete_reservation, since=42),
-    Operation("GET licenses/", "get_licenses", "Licenses and their use", _licenses,
+    Operation("GET licenses/", "get_licenses", "List licenses and their usage", _licenses,
         (Row("licenses", Many(LICENSE)), _WHEN)),
-    Operation("GET shares", "get_shares", "Fair shares and usage", _shares, (Row("shares", SHARES),), _WHOSE),
+    Operation("GET shares", "get_shares", "Get fair-share values and usage", _shares, (Row("shares", SHARES),), _WHOSE),
 )  # fmt: skip

@@ -15,19 +15,19 @@ _NAMES, _LIST = Row("hostnames", TEXTS), Row("hostlist", TEXT)
 
 def _fold(call: Call) -> Result:
     if call.body.hostnames is None:
-        raise Failure("expected hostnames", source="hostnames")
+        raise Failure("the 'hostnames' field is required", source="hostnames")
     return {"hostlist": hostlist.fold(hostlist.expand_untrusted(",".join(call.body.hostnames)))}
 
 
 def _expand(call: Call) -> Result:
     if call.body.hostlist is None:
-        raise Failure("expected hostlist", source="hostlist")
+        raise Failure("the 'hostlist' field is required", source="hostlist")
     return {"hostnames": hostlist.expand_untrusted(call.body.hostlist)}
 
 
 OPERATIONS = (
-    Operation("POST hostlist", "post_hostlist", "n1, n2 as n[1-2]", _fold,
+    Operation("POST hostlist", "post_hostlist", "Compress host names into a hostlist such as n[1-2]", _fold,
         (_LIST,), body=Shape("hostnames", _NAMES, make=with_defaults(hostnames=None)), since=44),
-    Operation("POST hostnames", "post_hostnames", "n[1-2] as n1, n2", _expand,
+    Operation("POST hostnames", "post_hostnames", "Expand a hostlist such as n[1-2] into host names", _expand,
         (_NAMES,), body=Shape("hostlist", _LIST, make=with_defaults(hostlist=None)), since=44),
 )  # fmt: skip

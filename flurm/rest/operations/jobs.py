@@ -46,7 +46,7 @@ def _named(text: str) -> wire.SelectedStep:
     except ValueError as error:
         raise Failure(f"job_id: {error}", source="job_id") from None
     if named.step_id.step_id != NO_VAL:
-        raise Failure("job_id: expected a job, not one of its steps", source="job_id")
+        raise Failure("job_id: expected a job id, not a step id", source="job_id")
     return named
 
 
@@ -113,15 +113,19 @@ def _parts(call: Call, key: str) -> list[wire.JobDescription]:
         raise Failure(f"expected either job or {key}", Errno.ESLURM_REST_INVALID_JOBS_DESC)
     for each in parts or [job]:
         if each.clusters and not {call.config.cluster_name, "all"} & {*each.clusters.split(",")}:
-            call.scene.warn(f"outside a federation the job runs on {call.config.cluster_name} all the same", "clusters")
+            call.scene.warn(
+                f"unless this cluster is in a federation, the job will run on {call.config.cluster_name} "
+                "regardless of this field",
+                "clusters",
+            )
         if each.time_limit == 0:  # the job would be ended as it starts
             each.time_limit = NO_VAL
-            call.scene.warn("'time_limit' of 0 counts as not set; -1 asks for no limit", "time_limit")
+            call.scene.warn("'time_limit' of 0 is treated as not set; use -1 for no limit", "time_limit")
         asked = each.tres_per_job, each.tres_per_node, each.tres_per_socket, each.tres_per_task
         if not any("gres" in (text or "") for text in asked) and each.ntasks_per_tres in (0, NO_VAL16):
             for key, text in (("cpus_per_tres", each.cpus_per_tres), ("memory_per_tres", each.mem_per_tres)):
                 if text:
-                    call.scene.warn(f"{key!r} has no effect: the job asks for no GPU", key)
+                    call.scene.warn(f"{key!r} has no effect: the job requests no GPU", key)
     return [completed(each) for each in parts or [job]]
 
 
@@ -129,7 +133,7 @@ def _submit(call: Call) -> Result:
     parts = _parts(call, "jobs")
     parts[0].script = call.body.script or parts[0].script
     if parts[0].bitflags & JobFlag.EXTERNAL_JOB and not parts[0].script:
-        raise Failure("FLURM has no jobs with the flag EXTERNAL_JOB", Errno.ESLURM_NOT_SUPPORTED, "flags")
+        raise Failure("FLURM does not support the job flag EXTERNAL_JOB", Errno.ESLURM_NOT_SUPPORTED, "flags")
     if not parts[0].script:
         raise Failure("expected a script", source="script")
     if not parts[0].script.startswith("#!"):
@@ -137,7 +141,7 @@ def _submit(call: Call) -> Result:
     if "\r" in parts[0].script.partition("\n")[0]:
         raise Failure("script: expected \\n at the ends of lines, found DOS line breaks (\\r)", source="script")
     if not (parts[0].work_dir or "").startswith("/"):
-        raise Failure("expected current_working_directory, as a path from /", source="job")
+        raise Failure("expected current_working_directory as an absolute path", source="job")
     if len(parts) == 1:
         return {"answer": call.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, parts[0])}
     return {"answer": call.ask(MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, wire.JobDescriptionList(parts))}
@@ -146,7 +150,7 @@ def _submit(call: Call) -> Result:
 def _allocate(call: Call) -> Result:
     parts = _parts(call, "hetjob")
     if any(each.script for each in parts):
-        call.scene.warn("'script' has no effect: job/submit runs one", "script")
+        call.scene.warn("'script' has no effect: use job/submit to run a batch script", "script")
     if len(parts) == 1:
         return {"answer": call.ask(MessageType.REQUEST_RESOURCE_ALLOCATION, parts[0])}
     answer = call.ask(MessageType.REQUEST_HET_JOB_ALLOCATION, wire.JobDescriptionList(parts))
@@ -156,9 +160,12 @@ def _allocate(call: Call) -> Result:
 def _update(call: Call) -> Result:
     call.body.job_id_str = job_name(_named(call.name))
     if call.body.array_inx and throttle(call.body) is None:
-        call.scene.warn("'array' has no effect, but as the number of tasks that run at a time", "array")
+        call.scene.warn(
+            "'array' has no effect in an update, except to set the maximum number of simultaneously running tasks",
+            "array",
+        )
     if call.body.bitflags & ~JobFlag.RESET_ACCRUE_TIME:
-        call.scene.warn("'flags' has no effect, but for JOB_ACCRUE_TIME_RESET", "flags")
+        call.scene.warn("'flags' has no effect in an update, except for JOB_ACCRUE_TIME_RESET", "flags")
     results = _results(call.ask(MessageType.REQUEST_UPDATE_JOB, call.body))
     for each in (each for each in results if each.error_code):
         call.scene.warn(f"{each.job_array_id} was not changed: {errno_text(each.error_code)}")
@@ -186,11 +193,11 @@ def _signal_many(call: Call) -> Result:
         request.user_name = request.user_name or str(request.user_id)
     texts = request.account, request.job_name, request.partition, request.qos, request.reservation, request.wckey
     if "" in (*texts, request.nodelist):
-        raise Failure("expected no filter that is empty: leave out those that are not to count")
+        raise Failure("filters must not be empty; omit the filters that you do not need")
     if not any((*texts, request.jobs_array, request.user_name, request.nodelist, request.state != JOB_STATE_END)):
-        raise Failure("expected jobs, or something to choose them by, such as user_name")
+        raise Failure("expected a list of jobs or a filter such as user_name")
     if not all(request.jobs_array):
-        raise Failure("jobs: expected no empty name", source="jobs")
+        raise Failure("jobs: a job id must not be empty", source="jobs")
     return {"status": call.ask(MessageType.REQUEST_KILL_JOBS, request).jobs}
 
 
@@ -282,23 +289,23 @@ _HOW = Shape("requeue", *(Row(name, BOOL) for name in ("Incomplete", "Hold", "Sp
 _WHICH = Shape("requeue_req", Row("flags", words.REQUEUE), Row("jobs", TEXTS), make=with_defaults(flags=0, jobs=[]))
 
 OPERATIONS = (
-    Operation("GET jobs/", "get_jobs", "The jobs that the user may see", _jobs, JOBS, SINCE),
-    Operation("GET jobs/state/", "get_jobs_state", "Ids and states alone", _states,
+    Operation("GET jobs/", "get_jobs", "List the jobs visible to the user", _jobs, JOBS, SINCE),
+    Operation("GET jobs/state/", "get_jobs_state", "List job ids and states", _states,
         (Row("jobs", Many(_STATE)),), _STATES_OF),
-    Operation("POST job/submit", "post_job_submit", "Submit a script", _submit,
+    Operation("POST job/submit", "post_job_submit", "Submit a batch job", _submit,
         (Row("result", _RESULT, lambda record: record, until=41), *_SUBMITTED), body=_SUBMISSION),
-    Operation("POST job/allocate", "post_job_allocate", "Ask for resources without a script", _allocate,
+    Operation("POST job/allocate", "post_job_allocate", "Allocate resources without a script", _allocate,
         _ALLOCATED, body=_ALLOCATION, since=41),
-    Operation("GET job/{job_id}", "get_job", "A job, with its tasks or parts", _job, JOBS, SINCE),
-    Operation("GET resources/{job_id}", "get_resources", "What a job has on each of its nodes", _resources,
+    Operation("GET job/{job_id}", "get_job", "Get a job with its array tasks or components", _job, JOBS, SINCE),
+    Operation("GET resources/{job_id}", "get_resources", "Get a job's resources per node", _resources,
         (Row("nodes", Many(LAYOUT)),), since=44),
-    Operation("POST job/{job_id}", "post_job", "Change, hold or release a job", _update, _UPDATED, body=CHANGE),
-    Operation("DELETE job/{job_id}", "delete_job", "Cancel a job, or signal it", _signal_one,
+    Operation("POST job/{job_id}", "post_job", "Update, hold or release a job", _update, _UPDATED, body=CHANGE),
+    Operation("DELETE job/{job_id}", "delete_job", "Cancel or signal a job", _signal_one,
         (Row("status", Many(_NOT_SIGNALLED), since=42),), _SIGNAL),
-    Operation("DELETE jobs/", "delete_jobs", "Cancel or signal the jobs that a filter means", _signal_many,
+    Operation("DELETE jobs/", "delete_jobs", "Cancel or signal jobs that match a filter", _signal_many,
         (Row("status", Many(_NOT_SIGNALLED)),), body=SIGNALLED),
-    Operation("GET job/{job_id}/requeue", "get_job_requeue", "Put a job back in the queue", _requeue_one,
+    Operation("GET job/{job_id}/requeue", "get_job_requeue", "Requeue a job", _requeue_one,
         (Row("status", Many(_CHANGED)),), _HOW, since=45),
-    Operation("POST jobs/requeue", "post_jobs_requeue", "Put jobs back in the queue", _requeue_many,
+    Operation("POST jobs/requeue", "post_jobs_requeue", "Requeue several jobs", _requeue_many,
         (Row("status", Many(Many(_CHANGED))),), body=_WHICH, since=45),
 )  # fmt: skip

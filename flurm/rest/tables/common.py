@@ -54,7 +54,7 @@ def _signal(given: Any, scene: Scene) -> int:
     if name in Signal.__members__:
         return int(Signal[name])
     if not name.isdecimal():
-        raise ValueError("expected a signal, by its name or number")
+        raise ValueError("expected a signal name or number")
     return whole(name, 0, NO_VAL16 - 1)
 
 
@@ -96,7 +96,7 @@ def step_name(step: wire.StepId) -> str:
 def job_named(given: Any, scene: Scene | None = None) -> wire.SelectedStep:
     """The job or step that a text means. Raises ValueError."""
     if not (found := _JOB_NAME.fullmatch(str(given))) or not int(found[1]):
-        raise ValueError("expected a job such as 17, 17_3 or 17+1")
+        raise ValueError("expected a job id such as 17, 17_3 or 17+1")
     by_name = {name: number for number, name in _STEPS.items()}
     job, task, part, step = (by_name.get(each) or int(each or NO_VAL) for each in found.groups())
     return wire.SelectedStep(wire.StepId(0, job, step, NO_VAL), task, part)

@@ -168,7 +168,7 @@ def _site_factor(given: Any, scene: Scene) -> int:
 
 def _no_crontab(job: JobDescription, given: Any) -> None:
     if given:
-        raise ValueError("FLURM takes jobs that recur from scrontab alone")
+        raise ValueError("recurring jobs can only be submitted with scrontab")
 
 
 _ENVIRONMENT = TEXTS._replace(read=_environment)
@@ -214,9 +214,9 @@ _ALL = Shape(
     Row("extra", TEXT),
     Row("constraints", TEXT, "features"),
     Row("group_id", GROUP),
-    unheeded(Row("hetjob_group", U32), "the parts of a job are numbered in the order of their list"),
+    unheeded(Row("hetjob_group", U32), "heterogeneous job components are numbered in list order"),
     Row("immediate", BOOL),
-    unheeded(Row("job_id", U32), "FLURM numbers new jobs, and a path names the one to change"),
+    unheeded(Row("job_id", U32), "FLURM assigns job ids, and the URL path selects the job to update"),
     Row("kill_on_node_fail", BOOL),
     Row("licenses", TEXT),
     Row("mail_type", words.MAIL),
@@ -239,7 +239,7 @@ _ALL = Shape(
     Row("partition", TEXT),
     Row("distribution_plane_size", U16, "plane_size", until=40),
     Row("distribution_plane_size", LIMIT16, "plane_size", since=41),
-    unheeded(Row("power_flags", NO_LIST, until=44), "Slurm has given it up"),
+    unheeded(Row("power_flags", NO_LIST, until=44), "Slurm has removed this feature"),
     Row("prefer", TEXT),
     Row("hold", BOOL, put=_put_hold),
     Row("priority", LIMIT32, put=_put_priority),
@@ -291,7 +291,7 @@ _ALL = Shape(
     Row("memory_per_cpu", _MEMORY, put=_put_memory(MEM_PER_CPU)),
     Row("memory_per_node", _MEMORY, put=_put_memory(0)),
     Row("temporary_disk_per_node", U32, "pn_min_tmp_disk"),
-    unheeded(Row("selinux_context", TEXT), "FLURM sets no SELinux context"),
+    unheeded(Row("selinux_context", TEXT), "FLURM does not set SELinux contexts"),
     Row("required_switches", LIMIT32, "req_switch"),
     Row("segment_size", LIMIT16, since=41),
     Row("standard_error", TEXT, "std_err"),
@@ -314,12 +314,12 @@ def _but_for(shape: Shape, keys: str, why: str, **puts: Put) -> Shape:
     return Shape(shape.name, *rows, make=JobDescription)
 
 
-DESCRIPTION = _but_for(_ALL, "end_time", "a new job has time_limit and deadline")
-BATCH_JOB = _but_for(DESCRIPTION, "immediate x11", "it is for job/allocate")
+DESCRIPTION = _but_for(_ALL, "end_time", "use time_limit or deadline for a new job")
+BATCH_JOB = _but_for(DESCRIPTION, "immediate x11", "the field applies only to job/allocate")
 CHANGE = _but_for(
     _ALL,
     "argv environment group_id immediate oom_kill_step rlimits script spank_environment x11",
-    "it cannot be changed once a job is submitted",
+    "the field cannot be changed after submission",
     hold=_put_hold_or_release,
 )
 

@@ -128,7 +128,7 @@ ACCOUNTS = Shape(
 
 def _put_without_defaults(cond: wire.DbUserCond, is_wished: int) -> None:
     if is_wished:
-        raise ValueError("FLURM does not choose users by this")
+        raise ValueError("FLURM does not support this filter for users")
 
 
 USERS = Shape(

@@ -145,7 +145,7 @@ NODE_UPDATE = Shape(
     Row("name", HOSTS, "node_names"),
     Row("state", words.NODE_STATE, "node_state"),
     Row("reason", TEXT),
-    unheeded(Row("reason_uid", USER), "a reason is signed by the caller"),
+    unheeded(Row("reason_uid", USER), "the reason is always attributed to the requesting user"),
     Row("resume_after", LIMIT32),
     Row("topology_str", TEXT, since=43),
     Row("weight", LIMIT32),

@@ -42,7 +42,7 @@ def _put_exclusive(change: PartitionUpdate, word: str) -> None:
 
 def _sharing(given: Any, scene: Scene) -> int:
     if not (found := re.fullmatch(r"NO|(YES|FORCE)(?::([1-9][0-9]{0,3}))?", TEXT.read(given, scene).upper())):
-        raise ValueError("expected NO, YES or FORCE, the last two also as YES:4")
+        raise ValueError("expected NO, YES[:COUNT] or FORCE[:COUNT]")
     return int(found[2] or _SHARED_BY) | SHARED_FORCE * (found[1] == "FORCE") if found[1] else 1
 
 
@@ -67,7 +67,10 @@ _OWN = (
 
 
 _UNHEEDED = {
-    **dict.fromkeys(("select_type", "timeouts.resume", "timeouts.suspend", "suspend_time"), "no request changes it"),
+    **dict.fromkeys(
+        ("select_type", "timeouts.resume", "timeouts.suspend", "suspend_time"),
+        "the field cannot be changed through the API",
+    ),
     **dict.fromkeys(
         ("maximums.shares", "maximums.oversubscribe.jobs", "maximums.oversubscribe.flags"),
         "use partition.oversubscribe",

@@ -20,7 +20,7 @@ _NAME = TEXT._replace(read=lambda given, scene: TEXT.read(given, scene) or None)
 """In a request an empty one says nothing: answers have it where nothing is known."""
 _NAMES = TEXTS._replace(read=lambda given, scene: ",".join(TEXTS.read(given, scene)).split(",") if given != [] else [])
 """A list, or a text with commas. An empty name stays: without any, a list of clusters means all."""
-_OF_ASSOCIATIONS = "a default QOS is set in associations"
+_OF_ASSOCIATIONS = "set the default QOS on an association instead"
 
 
 class _Flags(NamedTuple):
@@ -34,7 +34,7 @@ class _Flags(NamedTuple):
     def read(self, given: Any, scene: Scene) -> int:
         said = texts_of(given)
         if len(others := [each for each in said if each.upper() != "DELETED"]) < len(said):
-            scene.warn("the flag DELETED has no effect: a POST adds or changes, a DELETE removes", "flags")
+            scene.warn("the flag DELETED has no effect: use a DELETE request to remove a record", "flags")
         return self.kind.read(others, scene)
 
     def schema(self, version: int, named: Schemas) -> dict[str, Any]:

@@ -51,7 +51,7 @@ def carry_out(controller: Any, program: str, node_list: str) -> bool:
     elif program == SUSPEND:
         for node in nodes:
             if world.watch.states[world.watch.highest].nodes[node.name].is_up:
-                world.watch.violated(f"{node.name} is switched off while it is in service")
+                world.watch.violated(f"node {node.name} was powered down while in service")
             node.is_switched_off = True
             world.scheduler.alarm(world.scheduler.now_s, node.lose_power)
     else:

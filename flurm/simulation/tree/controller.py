@@ -111,7 +111,10 @@ class WatchedService(Service):
         yield from super()._confirm(exchange, system)
         index = self.published.cluster_index
         if find(exchange.frame.msg_type).by is By.SURE and index < known:
-            self._watch.violated(f"{exchange.name} is answered from entry {index}, when {known} was applied elsewhere")
+            self._watch.violated(
+                f"stale read: {exchange.name} was answered from entry {index}, but entry {known} was "
+                "already applied elsewhere"
+            )
 
 
 class PeerAnswer:

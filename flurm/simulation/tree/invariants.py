@@ -75,7 +75,9 @@ class Watch:
         if cluster is None:
             return
         if index < self.applied.get(controller.name, 0):
-            self.violated(f"{controller.name} went back from {self.applied[controller.name]} to {index}")
+            self.violated(
+                f"the applied index of {controller.name} went back from {self.applied[controller.name]} to {index}"
+            )
         self.applied[controller.name] = index
         known = self.states.get(index)
         if known is None:
@@ -103,7 +105,7 @@ class Watch:
         if same and self.checked % DUMP_EVERY == 0:
             same = snapshot.dump(known) == snapshot.dump(cluster)
         if not same:
-            self.violated(f"{controller.name} has another state at entry {index} than others had")
+            self.violated(f"the state of {controller.name} at entry {index} differs from the other controllers")
 
     def _check_resources(self, cluster: Cluster) -> None:
         held: dict[int, list[Any]] = {}
@@ -132,7 +134,7 @@ class Watch:
         for job_id, steps in cluster.steps.items():
             job = cluster.jobs.get(job_id)
             if job is None or job.state is not JobState.RUNNING or job.allocation is None:
-                self.violated(f"job {job_id} has steps and does not run")
+                self.violated(f"job {job_id} has steps but is not running")
                 continue
             free = {cluster.node_order[share.node]: int(share.cores) for share in job.allocation.shares}
             for share in (share for step in steps.running for share in step.shares):
@@ -143,20 +145,20 @@ class Watch:
     def step_given(self, job_id: int, step_id: int, restarts: int) -> None:
         """An srun has been given a step."""
         if (job_id, restarts, step_id) in self.steps:
-            self.violated(f"step {job_id}.{step_id} was given to two")
+            self.violated(f"step id {job_id}.{step_id} was assigned twice")
         self.steps.add((job_id, restarts, step_id))
 
     def _took_charge(self, controller: Any) -> None:
         cluster: Cluster = controller.published.cluster
         missing = [job_id for job_id in self.acknowledged if job_id not in cluster.jobs]
         if missing:
-            self.violated(f"{controller.name} takes charge without acknowledged jobs {missing[:5]}")
+            self.violated(f"{controller.name} became the active leader without acknowledged jobs {missing[:5]}")
 
     def answered(self, op: Op) -> None:
         """A client has its answer."""
         if op.kind == "submit" and op.code == 0:
             if op.job_id in self.acknowledged:
-                self.violated(f"job {op.job_id} was given to {self.acknowledged[op.job_id]} and to {op.name}")
+                self.violated(f"job id {op.job_id} was assigned to both {self.acknowledged[op.job_id]} and {op.name}")
             self.acknowledged[op.job_id] = op.name
 
     def job_started(self, node: Any, key: tuple[int, int]) -> None:
@@ -164,14 +166,18 @@ class Watch:
         cluster = self.states.get(self.highest)
         job = cluster.jobs.get(key[0]) if cluster is not None else None
         if job is not None and job.restarts == key[1] and job.launch == "prolog":
-            self.violated(f"job {key[0]} started on {node.name} before its prolog was done and its nodes were there")
+            self.violated(
+                f"job {key[0]} started on {node.name} before its prolog had finished and its nodes were ready"
+            )
         if key in self.starts:
-            self.violated(f"job {key[0]} (restart {key[1]}) started on {node.name}, before on {self.starts[key]}")
+            self.violated(
+                f"job {key[0]} (restart {key[1]}) started twice: on {node.name}, and before on {self.starts[key]}"
+            )
         self.starts[key] = node.name
         if self._world.recorder is not None:
             self._world.recorder.started(self._world)
         if node.busy_cpus > node.cpus:
-            self.violated(f"{node.name} runs {node.busy_cpus} CPUs of {node.cpus}")
+            self.violated(f"node {node.name} is over-allocated: jobs use {node.busy_cpus} CPUs of {node.cpus}")
 
     def process_event(self, controller: Any, event: Any) -> None:
         """A process has ended."""
@@ -193,7 +199,7 @@ class Watch:
         """A controller's tree has ended by itself."""
         self.gave_up_count += 1
         if not self._world.disk_faults:
-            self.violated(f"the tree of {controller.name} gave up: {why}")
+            self.violated(f"the supervision tree of {controller.name} gave up: {why}")
 
     def refused_to_start(self, controller: Any, why: Exception) -> None:
         """A controller cannot be started from what its disk holds."""
@@ -209,7 +215,7 @@ class Watch:
         up = [c for c in self._world.controllers.values() if c.is_up]
         indexes = {c.name: c.published.cluster_index for c in up}
         if len(set(indexes.values())) != 1:
-            self.violated(f"controllers do not agree how far the log goes: {indexes}")
+            self.violated(f"controllers disagree on the last log index: {indexes}")
             return
         dumps = {snapshot.dump(c.published.cluster) for c in up}
         if len(dumps) != 1:
@@ -217,12 +223,12 @@ class Watch:
         cluster: Cluster = up[0].published.cluster
         self._check_jobs(cluster)
         if self._world.plan.on_demand and (left := cloud.left_on(self._world, cluster)):
-            self.violated(f"nodes that nobody needs are not powered down: {left}")
+            self.violated(f"idle nodes were not powered down: {left}")
 
     def _check_jobs(self, cluster: Cluster) -> None:
         lost = [job_id for job_id in self.acknowledged if job_id not in cluster.jobs]
         if lost:
-            self.violated(f"acknowledged jobs are gone: {lost[:5]}")
+            self.violated(f"acknowledged jobs were lost: {lost[:5]}")
         names: dict[str, int] = {}
         for job in cluster.jobs.values():
             if job.script.name in names:
@@ -232,16 +238,16 @@ class Watch:
             names[job.script.name] = job.id
         for job_id, name in self.acknowledged.items():
             if job_id in cluster.jobs and cluster.jobs[job_id].script.name != name:
-                self.violated(f"job {job_id} was {name} and is {cluster.jobs[job_id].script.name}")
+                self.violated(f"the name of job {job_id} changed from {name} to {cluster.jobs[job_id].script.name}")
         if cluster.steps:
-            self.violated(f"steps of jobs that have ended: {sorted(cluster.steps)[:5]}")
+            self.violated(f"finished jobs still have steps: {sorted(cluster.steps)[:5]}")
         if cluster.programs:
-            self.violated(f"programs do not end: {sorted(cluster.programs)[:5]}")
+            self.violated(f"programs started by the controller never finished: {sorted(cluster.programs)[:5]}")
         stuck = [j for j in cluster.jobs.values() if not _is_over(j)]
         if stuck:
             shown = [(j.id, j.state.name, str(j.reason), j.launch, j.completing, j.restarts) for j in stuck[:3]]
             nodes = [(n.name, n.state.name, int(n.flags), n.reason) for n in cluster.nodes.values()]
-            self.violated(f"{len(stuck)} jobs do not end: {shown}; nodes {nodes}")
+            self.violated(f"{len(stuck)} jobs never finished: {shown}; nodes {nodes}")
 
 
 def _is_over(job: Any) -> bool:

@@ -44,7 +44,7 @@ def check(history: list[Op], final: Any = None) -> list[str]:
             continue
         if not explained:
             story = "; ".join(_told(op) for op in ops)
-            problems.append(f"no order of requests explains what was answered about job {job_id}: {story}")
+            problems.append(f"the replies about job {job_id} are not linearizable: {story}")
     return problems
 
 

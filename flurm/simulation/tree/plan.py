@@ -70,10 +70,12 @@ class Plan(msgspec.Struct, frozen=True):
 
 def _check(fault: Fault, controllers: Sequence[str]) -> None:
     if fault.kind not in KINDS:
-        raise msgspec.ValidationError(f"no fault is called {fault.kind!r}; there are {', '.join(sorted(KINDS))}")
+        raise msgspec.ValidationError(f"unknown fault kind {fault.kind!r}; valid kinds are {', '.join(sorted(KINDS))}")
     targets = _targets(fault.kind, controllers)
     if fault.target not in targets and (fault.target or fault.kind not in _OF_ALL):
-        raise msgspec.ValidationError(f"{fault.kind} strikes one of {', '.join(targets)}, not {fault.target!r}")
+        raise msgspec.ValidationError(
+            f"the target of fault {fault.kind} must be one of {', '.join(targets)}, not {fault.target!r}"
+        )
 
 
 def _targets(kind: str, controllers: Sequence[str]) -> Sequence[str]:

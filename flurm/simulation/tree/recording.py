@@ -54,7 +54,7 @@ class Recorder:
                 self._cluster = machine.switch(self._cluster, decode(entry.payload))
         if self._cluster.version == cluster.version and self._cluster.jobs == cluster.jobs:
             return None
-        return f"{controller} shows another state at entry {index} than its log gives"
+        return f"the state of {controller} at entry {index} differs from a replay of its log"
 
     def started(self, world: Any) -> None:
         """A node has started a job."""

@@ -48,7 +48,7 @@ def report(jobs: list[Served], cpus: int) -> Iterator[str]:
         by_user[job.user].append(job)
     waits, slowdowns = sorted(job.wait_s for job in jobs), [slowdown(each) for each in by_user.values()]
     median, most, longest = (_span(waits[(len(waits) - 1) * percent // 100]) for percent in (50, 95, 100))
-    yield f"waiting      {_span(fmean(waits))} on average, median {median}, 95 % {most}, at most {longest}"
+    yield f"waiting      {_span(fmean(waits))} on average, median {median}, 95th percentile {most}, maximum {longest}"
     yield f"slowdown     {slowdown(jobs):.2f}"
     yield f"utilisation  {100 * utilisation(jobs, cpus):.1f} % of {cpus} CPUs"
     yield f"fairness     {fmean(slowdowns) ** 2 / fmean(each**2 for each in slowdowns):.2f}"

@@ -45,9 +45,9 @@ def read(path: Path) -> tuple[list[Past], int]:
     every = list(_parsed(lines, parse))
     ran = [each for each in every if each.run_s > 0 and each.cpus > 0 and each.submit_s >= 0]
     if lines and not every:
-        raise NoTrace("it has no job: lines whose id has a dot, such as 7.0, are steps")
+        raise NoTrace("the trace contains no jobs, only steps (ids with a dot, such as 7.0)")
     if not ran:
-        raise NoTrace("it has no job that has run")
+        raise NoTrace("the trace contains no job that has run")
     return ran, len(every) - len(ran)
 
 
@@ -56,7 +56,7 @@ def _text(path: Path) -> str:
     try:
         data = gzip.decompress(data) if data.startswith(b"\x1f\x8b") else data
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-        raise NoTrace(f"it cannot be unpacked: {error}") from error
+        raise NoTrace(f"cannot decompress the trace: {error}") from error
     return data.decode(
         "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig", "replace"
     )
@@ -97,7 +97,7 @@ def _for_sacct(lines: list[tuple[int, str]]) -> tuple[Callable[[str], Past | Non
     for needed in ("submit", "elapsed elapsedraw", "ncpus alloccpus reqcpus"):
         if set(names).isdisjoint(needed.split()):
             raise NoTrace(
-                f"line {lines[0][0]}: there is no column {needed.split()[0]}; `{SACCT}` prints all that counts"
+                f"line {lines[0][0]}: there is no column {needed.split()[0]}; `{SACCT}` prints all required columns"
             )
 
     def parse(line: str) -> Past | None:
@@ -116,7 +116,7 @@ def _of_sacct(row: dict[str, str]) -> Past | None:
         return None
     when, minutes, limit = row["submit"], first("timelimitraw"), first("timelimit")
     if not re.match(r"\d+$|\d{4}-", when):
-        raise ValueError(f"expected a time of submission such as 2026-03-01T10:00:00, found {when!r}")
+        raise ValueError(f"expected a submit time such as 2026-03-01T10:00:00, found {when!r}")
     return Past(
         int(when) if when.isdecimal() else int(datetime.fromisoformat(when).replace(tzinfo=UTC).timestamp()),
         _seconds(first("elapsedraw", "elapsed")),
