@@ -62,6 +62,6 @@ def test_jobs_cannot_have_each_others_cards_cores_memory_or_folders():
 
 def test_tasks_are_bound_as_slurmd_binds_them():
     """`python -m tests.resources.machine binding slurm` prints what is expected. Tasks of an exact step may share a
-    core here, so that no two steps do (docs/getting-started/slurm-compatibility.md)."""
+    core here, so that no two steps do (docs/reference/slurm-differences.md)."""
     slurms = (HERE / "golden" / "binding.22.05").read_text()
     assert machine.run("binding", "flurm_in_a_unit") == slurms.replace("threads => 0-2 4-6", "threads => 0-2 3-5")
