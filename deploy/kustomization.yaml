@@ -1,11 +1,11 @@
-# The cluster of compose/compose.yaml on Kubernetes 1.31 or newer, from the same image and the same files:
+# Deploys the same cluster as compose/compose.yaml on Kubernetes 1.31 or newer:
 #     kubectl apply -k deploy
-# Its keys come first: see docs/deployment.md.
+# Create the Secrets first, as described in docs/administration/deployment.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: flurm
 
-# Where you have pushed the image of container/Dockerfile.
+# Set this to the image that you built from container/Dockerfile and pushed to your registry.
 images:
   - { name: flurm, newName: flurm, newTag: local }
 
@@ -17,7 +17,7 @@ resources:
   - kubernetes/network.yaml
 
 configMapGenerator:
-  # It keeps its name, so that a change replaces no pod: `scontrol reconfigure` has it read.
+  # This ConfigMap has a fixed name, so editing it restarts no pods. Apply changes with `scontrol reconfigure`.
   - name: shared
     files: [shared/slurm.conf, shared/nodes.conf, shared/slurmdbd.conf, shared/flurm.toml]
     options: { disableNameSuffixHash: true }

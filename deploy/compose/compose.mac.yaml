@@ -1,8 +1,8 @@
-# On a Mac, with Docker Desktop; all images are there for Apple's processors and for Intel's.
+# Overrides for Docker Desktop on macOS. All images are available for both Apple silicon and Intel.
 #
 #     docker compose -f compose.yaml -f compose.mac.yaml up --detach --wait
 #
-# Jobs and the login host have the Mac's folder $FLURM_DATA as /data.
+# The host directory $FLURM_DATA is mounted at /data on the compute nodes and the login host.
 x-nodes: &nodes ./nodes.mac.conf:/etc/slurm/nodes.conf:ro
 x-data: &data ${FLURM_DATA:-/tmp}:/data
 
@@ -17,5 +17,5 @@ services:
   node-1: &node { volumes: [*nodes, *data], mem_limit: 1536m }
   node-2: *node
 
-  # Docker Desktop refuses to pass mounts on (rslave). The figures are those of its virtual machine.
+  # Docker Desktop does not support rslave mount propagation. The metrics describe its virtual machine, not the Mac.
   node-exporter: { volumes: ["/:/host:ro"] }

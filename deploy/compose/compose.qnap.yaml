@@ -1,9 +1,9 @@
-# On a QNAP NAS, with Container Station. It has little memory, so the limits are lower, and no browser, so name the
-# address that the pages are to be on:
+# Overrides for Container Station on a QNAP NAS, with lower memory limits. Set FLURM_LISTEN to the address of the NAS
+# so that you can open the web interfaces from another machine:
 #
 #     FLURM_LISTEN=192.0.2.10 docker compose -f compose.yaml -f compose.qnap.yaml up --detach --wait
 #
-# Jobs and the login host have the shared folder $FLURM_DATA as /data.
+# The shared folder $FLURM_DATA is mounted at /data on the compute nodes and the login host.
 x-nodes: &nodes ./nodes.qnap.conf:/etc/slurm/nodes.conf:ro
 x-data: &data ${FLURM_DATA:-/share/Public}:/data
 
@@ -20,5 +20,5 @@ services:
   database: { command: [--innodb-buffer-pool-size=32M], mem_limit: 512m }
   prometheus: { mem_limit: 512m }
 
-  # Without rslave, which takes a root that shares its mounts.
+  # Omit rslave mount propagation, which requires the host's root file system to be a shared mount.
   node-exporter: { volumes: ["/:/host:ro"] }

@@ -2,9 +2,9 @@
 #
 #     docker compose up --detach --wait
 #     docker compose exec --user user login sbatch --wait --wrap 'srun hostname'
-#     ./update                                          # new images, one service at a time
+#     ./update                                          # apply new images, one service at a time
 #
-# docs/deployment.md tells the rest.
+# See docs/administration/deployment.md.
 name: flurm
 
 x-service: &service
@@ -14,8 +14,8 @@ x-service: &service
     driver: json-file
     options: { max-size: 10m, max-file: "3" }
 
-# FLURM's services have fixed addresses, and know each other's without asking: Docker forgets the name of a container
-# while it is replaced, and Slurm's commands then give up where they should ask the next controller.
+# FLURM's services have static addresses in /etc/hosts. Docker's DNS drops a container's name while the container is
+# replaced, and Slurm's commands would then fail instead of trying the next controller.
 x-hosts: &hosts
   ctl-1: 172.30.68.11
   ctl-2: 172.30.68.12
@@ -57,7 +57,7 @@ x-accounting: &accounting
   depends_on:
     database: { condition: service_healthy }
 
-# Root, to become the users of jobs.
+# Compute nodes run as root so that they can start each job as its owner.
 x-node: &node
   <<: *flurm
   user: root
@@ -71,7 +71,7 @@ x-node: &node
     ctl-3: { condition: service_healthy }
 
 services:
-  # Builds the image that the others use, makes the keys that are missing, and ends.
+  # Builds the FLURM image, generates any missing keys, and exits.
   keys:
     <<: [*service, *confined]
     image: ${FLURM_IMAGE:-flurm:local}
@@ -115,7 +115,7 @@ services:
     hostname: dbd-2
     networks: { cluster: { ipv4_address: 172.30.68.22 }, database: {} }
     volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, database-key:/keys/database:ro, dbd-2:/var/lib/flurm-dbd]
-    depends_on: # the first one makes the tables
+    depends_on: # dbd-1 creates the database tables
       dbd-1: { condition: service_healthy }
 
   ctl-1:
@@ -146,7 +146,7 @@ services:
     hostname: node-2
     networks: { cluster: { ipv4_address: 172.30.68.32 } }
 
-  # Where people work: Slurm's commands, FLURM's, and a munged, whose socket the Slurm exporter uses too.
+  # The login host has Slurm's and FLURM's commands. It runs munged, whose socket the Slurm exporter also uses.
   login:
     <<: *flurm
     hostname: login
@@ -159,7 +159,7 @@ services:
     volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, home:/home, munge-socket:/run/munge]
     depends_on: *controllers
 
-  # A public exporter as it is published: it runs squeue, sinfo and sdiag, and takes FLURM for Slurm. It has no key.
+  # An unmodified third-party Slurm exporter that runs squeue, sinfo and sdiag. It has no access to the MUNGE key.
   slurm-exporter:
     <<: [*service, *confined]
     image: sckyzo/slurm-exporter:1.8.4
@@ -172,7 +172,7 @@ services:
     depends_on:
       login: { condition: service_healthy }
 
-  # Processors, memory and disks of the machine that all this runs on.
+  # Exports CPU, memory and disk metrics of the Docker host.
   node-exporter:
     <<: [*service, *confined]
     image: prom/node-exporter:v1.9.1
@@ -195,7 +195,7 @@ services:
     healthcheck: { <<: *check, test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:9090/-/ready"] }
     volumes: [../prometheus:/etc/prometheus:ro, prometheus:/prometheus]
 
-  # Whoever reaches it may look; there is no account, and so no password that everybody knows.
+  # Grafana allows anonymous read-only access. It has no admin account, and therefore no default password.
   grafana:
     <<: [*service, *confined]
     image: grafana/grafana:12.1.1
@@ -214,7 +214,7 @@ services:
     depends_on:
       prometheus: { condition: service_healthy }
 
-# Nothing on the first two reaches the outside or is reached from there: jobs neither. `front` carries published ports.
+# The first two networks are internal, so jobs have no internet access. Published ports use the `front` network.
 networks:
   cluster:
     internal: true

@@ -1,7 +1,7 @@
-# One image for controllers, nodes, accounting and logins: FLURM, with Debian's Slurm commands beside it.
+# The image for controllers, compute nodes, accounting and login hosts. It has FLURM and Debian's Slurm commands.
 # From the root of the repository:  docker build -f deploy/container/Dockerfile -t flurm .
 
-# The compiler stays in this stage: the wheel has the native core and SPANK's interface.
+# Compile the C extension and the SPANK interface in a separate stage, so that the final image needs no compiler.
 FROM debian:trixie-slim AS wheel
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
@@ -13,22 +13,22 @@ RUN /opt/build/bin/pip wheel --no-cache-dir --no-deps --wheel-dir /made /usr/src
 
 FROM debian:trixie-slim
 
-# munge is here for munged on login hosts; the key that its package makes would be in every copy of the image.
+# Login hosts need munged. Delete the key that the munge package generates, or all copies of the image would share it.
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         ca-certificates curl munge python3-venv slurm-client slurm-wlm-jwt-plugin \
     && rm -rf /var/lib/apt/lists/* /etc/munge/munge.key \
     && python3 -m venv /opt/flurm
 
-# What FLURM depends on is a layer of its own: a change of the code leaves it as it is.
+# Install dependencies in a separate layer, which stays cached when only FLURM's code changes.
 COPY pyproject.toml /usr/src/flurm/
 RUN python3 -c "import tomllib; p = tomllib.load(open('/usr/src/flurm/pyproject.toml', 'rb'))['project']; \
         extras = [each for name in ('mariadb', 'otel') for each in p['optional-dependencies'][name]]; \
         print(*p['dependencies'], *extras, sep='\n')" > /usr/src/flurm/requirements.txt \
     && /opt/flurm/bin/pip install --no-cache-dir -r /usr/src/flurm/requirements.txt
 
-# Daemons that need no root run as Debian's `slurm` (64030); `user` is somebody to submit jobs as. A new volume takes
-# its owner from here.
+# Unprivileged daemons run as Debian's `slurm` user (uid 64030). `user` is a sample account for submitting jobs.
+# New volumes inherit the ownership of these directories.
 RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash user \
     && install -d -o slurm -g slurm /var/lib/flurm /var/lib/flurm-dbd \
         /keys/cluster /keys/controllers /keys/database /keys/authority

@@ -1,4 +1,5 @@
-# Two flurmdbd, and their database. For a database that you have, name it in shared/slurmdbd.conf and take this one out.
+# Two flurmdbd replicas and their database. To use an existing database, configure it in shared/slurmdbd.conf and
+# remove the database from this file.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: dbd }
@@ -6,7 +7,7 @@ spec:
   replicas: 2
   serviceName: dbd
   ordinals: { start: 1 }
-  podManagementPolicy: OrderedReady # the first one makes the tables
+  podManagementPolicy: OrderedReady # the first replica creates the database tables
   selector: { matchLabels: { app: dbd } }
   template:
     metadata: { labels: { app: dbd } }

@@ -1,5 +1,5 @@
-# Three controllers. Each has a Service of its name, which stays while its pod is replaced: Slurm's commands are refused
-# there at once and ask the next one. The Service `ctl` is for browsers.
+# Three controllers, each with its own Service. While a pod is being replaced, its Service refuses connections, so
+# Slurm's commands immediately try the next controller. The `ctl` Service exposes the web UI.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: ctl }

@@ -1,4 +1,4 @@
-# Where the cluster has a Prometheus and a Grafana already, leave this file out, and give them the rules and dashboards.
+# If you already run Prometheus and Grafana, omit this file and import FLURM's alert rules and dashboards instead.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: prometheus }

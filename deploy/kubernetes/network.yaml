@@ -1,5 +1,5 @@
-# As the internal networks of compose.yaml: pods reach each other and a name server, nothing else reaches them, and the
-# database is for accounting alone. `kubectl port-forward` and `kubectl exec` go past this.
+# Pods can reach only each other and DNS, and accept no outside traffic. Only flurmdbd can reach the database.
+# These policies do not affect `kubectl port-forward` and `kubectl exec`.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: { name: cluster }

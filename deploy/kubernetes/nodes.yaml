@@ -1,5 +1,6 @@
-# Nodes and the login host: root, to become the users of jobs. A further node takes a replica, a Service of its name, and
-# a place in shared/nodes.conf. Those Services have no address of their own, as the tasks of a job use any port.
+# Compute nodes and the login host. Nodes run as root to start each job as its owner. To add a node, raise the replica
+# count, add a Service with the node's name, and list the node in shared/nodes.conf. The Services are headless because
+# job tasks can use any port.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: node }
@@ -14,8 +15,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      shareProcessNamespace: true # for a first process that buries orphans
-      terminationGracePeriodSeconds: 86400 # the partition's MaxTime: running jobs are waited for
+      shareProcessNamespace: true # lets the pause container reap orphaned processes
+      terminationGracePeriodSeconds: 86400 # matches the partition's MaxTime, so that running jobs can finish
       containers:
         - name: node
           image: flurm
@@ -76,7 +77,7 @@ spec:
             - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
             - { name: home, mountPath: /home }
             - { name: munge, mountPath: /run/munge }
-        # A public exporter as it is published, at the login host's MUNGE socket. It has no key.
+        # An unmodified third-party Slurm exporter. It uses the login host's MUNGE socket and cannot read the key.
         - name: slurm-exporter
           image: sckyzo/slurm-exporter:1.8.4
           securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
@@ -98,7 +99,7 @@ spec:
   selector: { app: login }
   ports: [{ name: http, port: 9341 }]
 ---
-# It takes a class of storage that several machines can mount, such as NFS.
+# This claim needs a storage class that supports ReadWriteMany, such as NFS.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: { name: home }

@@ -1,5 +1,5 @@
-# Every controller reports the whole cluster, so its gauges are taken by `max`. Events are counted by the one that led
-# when they happened, so their rates are taken by `sum`. One cluster to a Prometheus, or add your label `by (...)`.
+# Every controller reports gauges for the whole cluster, so the rules aggregate gauges with `max`. Only the leader
+# counts events, so the rules aggregate rates with `sum`. To monitor several clusters, add `by (YOUR_CLUSTER_LABEL)`.
 groups:
   - name: flurm
     rules:
@@ -9,31 +9,31 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No FLURM leader elected
-          description: Nothing is accepted or started; running jobs go on. Ask each controller `flurm cluster status`.
+          description: Jobs cannot be submitted or started, but running jobs continue. Run `flurm cluster status` on each controller.
 
       - alert: FlurmControllerDown
         expr: up{job="flurm"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: Controller {{ $labels.instance }} does not answer
+          summary: Prometheus cannot reach FLURM controller {{ $labels.instance }}
 
-      # Without a leader all are behind, and FlurmNoLeader says so.
+      # This alert is suppressed while there is no leader, because FlurmNoLeader covers that case.
       - alert: FlurmControllerBehind
         expr: flurm_consensus_is_behind == 1 and on () sum(flurm_consensus_is_leader) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Controller {{ $labels.instance }} answers, but does not follow the leader
-          description: It is cut off, cannot write, or waits to be added. `flurm status` there and its log say which.
+          summary: FLURM controller {{ $labels.instance }} is running but is not replicating from the leader
+          description: The controller cannot reach the leader, cannot write to disk, or is not yet a cluster member. Run `flurm status` on it and check its log.
 
-      # The cluster's term: that of a new controller leaps from 0.
+      # Use the highest Raft term in the cluster, because a new controller's term jumps from 0 when it joins.
       - alert: FlurmLeaderChanges
         expr: delta(max(flurm_consensus_term)[15m:1m]) > 10
         labels: { severity: warning }
         annotations:
-          summary: The controllers elect again and again
-          description: Look at their disks and their network, or raise raft_election_timeout.
+          summary: FLURM controllers held more than 10 leader elections in 15 minutes
+          description: Check the controllers for slow disks and network problems, or raise raft_election_timeout.
 
       - alert: FlurmNodeDown
         expr: max(flurm_nodes_down) > 0
@@ -47,8 +47,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Some nodes are hidden from Prometheus, so nobody is told when they go down
-          description: It needs an operator's token, or its token has ended. See `authorization` in prometheus.yml.
+          summary: Some FLURM nodes are hidden from Prometheus, so no alert fires if they go down
+          description: Prometheus has no FLURM operator token, or its token has expired. See `authorization` in prometheus.yml.
 
       - alert: FlurmJobBacklog
         expr: max(flurm_jobs_pending) > 10000
@@ -62,10 +62,10 @@ groups:
         for: 30m
         labels: { severity: info }
         annotations:
-          summary: "{{ $value }} jobs wait, and none runs"
-          description: They may be held. `flurm why JOB` says what one waits for.
+          summary: "{{ $value }} jobs are pending, but no job is running"
+          description: The pending jobs may be held. Run `flurm why JOB` to see why a job has not started.
 
-      # Of at least ten: one failed job on a quiet cluster is no news.
+      # Require at least ten failures, so that a single failed job on a quiet cluster does not raise the alert.
       - alert: FlurmJobFailureRate
         expr: |
           sum(increase(flurm_jobs_failed_total[15m]))
@@ -74,41 +74,41 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the jobs fail"
+          summary: "{{ $value | humanizePercentage }} of the jobs that finished in the last 15 minutes failed"
 
       - alert: FlurmOverloaded
         expr: rate(flurm_protocol_refused_total{kind="overloaded"}[5m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} turns requests away"
+          summary: "FLURM controller {{ $labels.instance }} is overloaded and is rejecting requests"
 
       - alert: FlurmStateDiverged
         expr: flurm_state_diverged + flurm_state_disputed > 0 or increase(flurm_state_repairs_total[15m]) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The state of {{ $labels.instance }} differs from that of other controllers, or was just repaired"
-          description: Run `flurm status` there, and see "Diverged controllers" in the manual.
+          summary: "The replicated state of controller {{ $labels.instance }} differs from that of other controllers, or was just repaired"
+          description: Run `flurm status` on the controller, and see "Diverged controllers" in docs/administration/high-availability.md.
 
       - alert: FlurmStorageFailing
         expr: flurm_storage_log_failing > 0 or flurm_storage_snapshot_failing + flurm_storage_checkpoint_failing > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} cannot write its log, snapshots or checkpoints"
-          description: Is its disk full? `flurm status` there says why.
+          summary: "FLURM controller {{ $labels.instance }} cannot write its Raft log, snapshots or checkpoints"
+          description: The disk may be full. Run `flurm status` on the controller to see the error.
 
       - alert: FlurmWorkFailing
         expr: flurm_failing > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Accounting, a plugin or other work fails on {{ $labels.instance }}
-          description: "`flurm status` there says which, and why."
+          summary: Accounting, a plugin or another background task is failing on FLURM controller {{ $labels.instance }}
+          description: Run `flurm status` on the controller to see the failing task and its error.
 
       - alert: FlurmCertificateExpires
         expr: flurm_certificate_expiry_seconds - time() < 30 * 86400
         labels: { severity: warning }
         annotations:
-          summary: The certificate of {{ $labels.instance }} ends within 30 days
+          summary: The TLS certificate of FLURM controller {{ $labels.instance }} expires within 30 days

@@ -1,5 +1,5 @@
-# The targets are those of the cluster in containers; elsewhere name your controllers, with `http_host` set on each.
-# Keep the job's name `flurm`: rules and dashboards go by it.
+# These targets match the Compose and Kubernetes deployments. For other clusters, list your controllers and set
+# `http_host` on each. Keep the job name `flurm`, because the alert rules and dashboards depend on it.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -10,12 +10,13 @@ rule_files:
 scrape_configs:
   - job_name: flurm
     metrics_path: /metrics
-    # With PrivateData, or partitions that are hidden or have AllowGroups: an operator's token (docs/deployment.md).
+    # With PrivateData, hidden partitions or AllowGroups, Prometheus needs an operator's token to see all jobs and
+    # nodes. See docs/administration/monitoring.md.
     # authorization: { credentials_file: /etc/prometheus/flurm.token }
     static_configs:
       - targets: ["ctl-1:9090", "ctl-2:9090", "ctl-3:9090"]
 
-  # Every address that the name has: one for each machine.
+  # Discover one node exporter per machine through DNS.
   - job_name: node
     dns_sd_configs:
       - { names: [node-exporter], type: A, port: 9100 }
@@ -24,7 +25,7 @@ scrape_configs:
     static_configs:
       - targets: ["slurm-exporter:9341"]
 
-# Alerts show on Prometheus' page. To be told of them:
+# Alerts appear in the Prometheus web UI. To receive notifications, configure an Alertmanager:
 # alerting:
 #   alertmanagers:
 #     - static_configs:

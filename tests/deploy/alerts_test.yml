@@ -89,7 +89,7 @@ tests:
       - alertname: FlurmJobFailureRate
         eval_time: 59m
         exp_alerts:
-          - { exp_labels: { severity: warning }, exp_annotations: { summary: 50% of the jobs fail } }
+          - { exp_labels: { severity: warning }, exp_annotations: { summary: 50% of the jobs that finished in the last 15 minutes failed } }
       - alertname: FlurmJobBacklog
         eval_time: 59m
         exp_alerts:

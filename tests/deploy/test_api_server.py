@@ -75,7 +75,7 @@ def kubernetes() -> Iterator[Kubernetes]:
 
 @conda.needs_micromamba
 def test_all_is_taken_without_a_warning_and_the_pods_are_made_with_what_they_mount(kubernetes):
-    page = (images.PROJECT / "docs" / "deployment.md").read_text()
+    page = (images.PROJECT / "docs/administration/deployment.md").read_text()
     lines = re.search(r"^deploy/container/flurm-keys .*?^kubectl apply -k deploy$", page, re.M | re.S)[0]
     assert "Warning" not in kubernetes.do(lines)
 

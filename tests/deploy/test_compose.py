@@ -123,7 +123,7 @@ def test_the_names_that_services_know_lead_to_the_addresses_that_they_have():
 
 
 def test_the_job_of_the_documentation_runs_on_both_nodes_and_is_in_the_database(cluster):
-    page = (images.PROJECT / "docs" / "deployment.md").read_text()
+    page = (images.PROJECT / "docs/administration/deployment.md").read_text()
     said = cluster.do(re.findall(r"^docker compose exec .* sbatch .*", page, re.MULTILINE)[0])
     job = said.split()[-1]
     assert sorted(as_user(cluster, f"cat slurm-{job}.out").split()) == ["node-1", "node-2"]
@@ -241,8 +241,8 @@ def test_a_certificate_that_is_older_than_a_year_is_issued_anew_and_no_other(clu
 def test_no_controller_is_taken_from_a_cluster_that_lacks_one(cluster):
     cluster.do("docker compose stop ctl-3")
     refused = cluster.attempt("./update --restart ctl-1")
-    assert (refused.exit, refused.stderr) == (1, "update: ctl-3 is not healthy, so ctl-1 stays as it is\n")
-    assert cluster.attempt("./update ctl-4").stderr == "update: there is no service ctl-4\n"
+    assert (refused.exit, refused.stderr) == (1, "update: not replacing ctl-1 because its peer ctl-3 is unhealthy\n")
+    assert cluster.attempt("./update ctl-4").stderr == "update: the Compose files define no service named ctl-4\n"
     cluster.do("./update ctl-3")
 
 

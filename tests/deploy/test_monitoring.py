@@ -47,7 +47,7 @@ def test_promtool_accepts_the_configuration_and_each_alert_fires_when_it_should(
     cases = Path(__file__).with_name("alerts_test.yml")
     promtool("check", "config", DEPLOY / "prometheus" / "prometheus.yml")
     promtool("test", "rules", cases)
-    page = (PROJECT / "docs" / "deployment.md").read_text()
+    page = (PROJECT / "docs/administration/monitoring.md").read_text()
     assert {rule["alert"] for rule in RULES} == set(re.findall(r'alertname="(\w+)"}\', value: 1', cases.read_text()))
     assert {rule["alert"] for rule in RULES} == set(re.findall(r"`(Flurm[A-Z]\w+)`", page))
 
@@ -57,7 +57,7 @@ def test_rules_dashboards_and_documentation_name_metrics_that_a_controller_has(t
         text = until(
             lambda: "flurm_scheduler_cycle_ms_count" in (text := get(application, "/metrics")[1]) and text, 100
         )
-    page = (PROJECT / "docs" / "deployment.md").read_text()
+    page = (PROJECT / "docs/administration/monitoring.md").read_text()
     asked = " ".join([*(rule["expr"] for rule in RULES), *queries(*DASHBOARDS).values(), page])
     of_others = {"flurm_certificate_expiry_seconds", "flurm_spans_exported_total", "flurm_spans_dropped_total"}
     assert set(re.findall(r"\bflurm_\w+", asked)) - set(re.findall(r"\bflurm_\w+", text)) == of_others

@@ -103,8 +103,8 @@ def hosts(*names: str) -> Iterator[Machine]:
 
 
 def typed(machine: Machine, host: str, label: str) -> None:
-    """The lines of docs/deployment.md that follow this comment, as root."""
-    page = (PROJECT / "docs" / "deployment.md").read_text()
+    """The lines of docs/administration/deployment.md that follow this comment, as root."""
+    page = (PROJECT / "docs/administration/deployment.md").read_text()
     (lines,) = re.findall(rf"^# {label}\n(.*?)^(?:```|$)", page, re.MULTILINE | re.DOTALL)
     machine.within(host, f"set -e\n{lines}")
 
@@ -113,7 +113,7 @@ def typed(machine: Machine, host: str, label: str) -> None:
 def test_one_machine_runs_a_job_that_outlives_a_restart_of_both_units_in_a_cgroup_of_its_own():
     with hosts("alone") as machine:
         typed(machine, "alone", "on every machine")
-        typed(machine, "alone", "controller and node in one")
+        typed(machine, "alone", "for a single-machine cluster only")
         script = "srun cat /proc/self/cgroup; touch runs; until [ -e go ]; do sleep 0.1; done; id -un"
         machine.within("alone", f"cd; flurm sbatch -o out --wrap '{script}'", "user")
         until(lambda: (machine.volume("home") / "user/runs").exists(), PATIENCE_S)
@@ -150,7 +150,7 @@ def test_three_controllers_and_two_nodes_run_a_job_when_one_controller_is_stoppe
     controllers, nodes = ("ctl1", "ctl2", "ctl3"), ("node1", "node2")
     with hosts(*controllers, *nodes) as machine:
         machine.within("ctl1", "mkdir /home/admin")
-        typed(machine, "ctl1", "once, wherever you keep secrets")
+        typed(machine, "ctl1", "once, on a trusted machine")
         machine.within("ctl1", "cp -r ~/flurm-keys /home/admin")
         for name in (*controllers, *nodes):
             machine.within(name, "cp -r /home/admin/flurm-keys ~")

@@ -74,7 +74,7 @@ def test_a_job_that_has_ended_since_the_backup_waits_for_its_release_after_a_res
 
 @thorough_only
 def test_the_documented_script_makes_a_backup(cluster, tmp_path):
-    page = (Path(__file__).parents[2] / "docs" / "operations.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/administration/backup-and-restore.md").read_text()
     script = page.split("```bash\n#!/bin/bash\n", 1)[1].split("```", 1)[0]
     flurm = tmp_path / "flurm"
     flurm.write_text(f'#!/bin/sh\nFLURM_CONF={cluster.config} exec {sys.executable} -m flurm.cli.main "$@"\n')

@@ -66,7 +66,7 @@ def upgrade(cluster, words):
 
 
 def caught_up(cluster, name):
-    """What docs/operations.md says to wait for: the member has applied what the others have."""
+    """What docs/administration/upgrading.md says to wait for: the member has applied what the others have."""
     rows = {row["member"]: row for row in cluster.status(name).get("members", [])}
     return rows and rows[name].get("applied", 0) >= max(row.get("applied", 0) for row in rows.values()) - 100
 
