@@ -89,6 +89,9 @@ nav:
       - reference/slurm-conf.md
       - reference/metrics.md
       - reference/rpcs.md
+      - reference/slurm-differences.md
+      - reference/limits.md
+      - reference/special-cases.md
   - Internals:
       - internals/architecture.md
       - internals/storage-formats.md
