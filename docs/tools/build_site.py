@@ -62,6 +62,7 @@ def main() -> int:
     if build.exists():
         shutil.rmtree(build)
     copy_pages(ROOT, pages)
+    shutil.copy(CONFIG.with_name("site.css"), pages)
     if offline:
         _download_script("mermaid@12", "dist/mermaid.min.js", pages / "scripts/mermaid.js")
         _download_script("iframe-worker@1", "shim/index.js", pages / "scripts/iframe-worker.js")

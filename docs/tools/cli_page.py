@@ -55,8 +55,9 @@ def _paragraphs(text: str) -> Iterator[str]:
 
 
 def _options(options: Iterable[Option]) -> str:
-    return "\n".join(
+    items = "\n".join(
         f"- `{option.spelled.strip()}`" + (f": {escape(' '.join(option.help.split()))}" if option.help else "")
         for option in options
         if "--help" not in option.names
     )
+    return f"Options:\n\n{items}" if items else ""

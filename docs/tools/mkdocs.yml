@@ -13,6 +13,8 @@ theme:
       scheme: slate
       toggle: {icon: lucide/moon, name: Switch to light mode}
 
+extra_css: [site.css]
+
 plugins:
   - search
   - offline  # lets a browser open the site from disk, without a web server
