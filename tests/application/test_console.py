@@ -103,7 +103,10 @@ def test_a_backup_says_that_it_is_the_history_that_is_busy(tmp_path, monkeypatch
     def busy(books):
         raise Away("it is busy")
 
-    with running(tmp_path) as controller, pytest.raises(Exception, match=r"no backup .* history .* it is busy"):
+    with (
+        running(tmp_path) as controller,
+        pytest.raises(Exception, match=r"no backup .* accounting database .* it is busy"),
+    ):
         monkeypatch.setattr("flurm.accounting.books.Books.current", busy)
         Backups(controller.system).create(str(tmp_path / "backup"))
 

@@ -99,7 +99,7 @@ def test_a_sites_backup_is_restored_where_slurmctld_looks_also_on_a_new_disk(tmp
         file = f"/dev/fd/{cat.stdout.fileno()}" if piped else str(tmp_path / "backup")
         done = CliRunner().invoke(backup.restore, [file], catch_exceptions=False)
     assert [each.parts[-3] for each in tmp_path.glob("*/flurm/raft")] == [meant], done.output
-    assert (f"{tmp_path}/sites/flurm, for `slurmctld`" in done.output) == (meant == "sites")
+    assert (f"{tmp_path}/sites/flurm for `slurmctld`" in done.output) == (meant == "sites")
 
 
 def test_a_site_whose_controller_is_stopped_is_advised_to_start_slurmctld(host_with):
