@@ -114,7 +114,7 @@ def test_a_founder_that_is_added_is_said_to_be_told_only_where_it_is(tmp_path, m
         with monkeypatch.context() as meanwhile:
             meanwhile.setattr(membership, "_refusal", lambda *_: (RejectReason.TRANSFERRING, ""))
             assert refusal() == "add it again in a moment"
-        assert [refusal(), refusal()] == ["it is told so now", ""]
+        assert [refusal(), refusal()] == ["it is being notified now", ""]
         until(lambda: all(status(three, name).has_stored_members for name in NAMES))
     finally:
         three.__exit__()

@@ -163,7 +163,7 @@ def test_a_door_behind_which_nothing_moves_turns_away_at_once():
     with door.admitted("manager"), door.admitted("manager"):
         now_s[0] = STANDS_STILL_S + 0.1
         began_s = time.monotonic()
-        with pytest.raises(Overloaded, match="door to manager"), door.admitted("manager"):
+        with pytest.raises(Overloaded, match="request queue of manager"), door.admitted("manager"):
             pytest.fail("there was no place")
         assert time.monotonic() - began_s < 0.2
     with door.admitted("manager"):

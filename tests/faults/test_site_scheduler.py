@@ -105,6 +105,6 @@ def test_the_next_plans_where_the_first_declines(packages):
 def test_one_that_is_not_there_is_refused_and_nothing_changes():
     with Daemons() as cluster:
         cluster.await_node()
-        assert "nowhere: known are flurm_sched_fifo" in configure(cluster, "nowhere")
+        assert "nowhere: unknown plugin; expected one of flurm_sched_fifo" in configure(cluster, "nowhere")
         cluster.await_end({cluster.client.submit("true")})
         assert cluster.evaluate("scheduler.status()")["plugin"] == "flurm_sched_backfill"

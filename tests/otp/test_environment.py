@@ -21,7 +21,9 @@ def test_fields_are_given_by_name_and_the_others_have_their_defaults():
     assert (kitchen.dish, kitchen.cook, kitchen.clock) == ("soup", None, time)
 
 
-@pytest.mark.parametrize(("given", "why"), [({}, "needs dish"), ({"dish": "soup", "disch": 1}, "has no disch")])
+@pytest.mark.parametrize(
+    ("given", "why"), [({}, "missing required fields: dish"), ({"dish": "soup", "disch": 1}, "unknown fields: disch")]
+)
 def test_a_wrong_or_missing_name_is_an_error_when_it_is_made(given, why):
     with pytest.raises(TypeError, match=f"Kitchen {why}"):
         Kitchen(**given)

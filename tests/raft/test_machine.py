@@ -179,7 +179,7 @@ def test_a_learner_that_cannot_do_the_version_in_force_does_not_become_a_voter()
         can_do(cluster, name, newest=2, in_force=2)
     cluster.run(500)
     add(cluster, *"abcd")
-    assert "d knows 1 to 1" in refusals(cluster)[0]
+    assert "d supports versions 1 to 1" in refusals(cluster)[0]
     assert cluster["a"].configuration.learners == ("d",)
 
 

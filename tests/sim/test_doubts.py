@@ -129,7 +129,7 @@ def test_a_daemon_with_jobs_is_told_to_end_them_only_where_another_answers_for_i
 def test_the_administrator_is_told_where_the_namesake_is():
     site = Site()
     site.beats(2, unheard=True, sender="10.0.0.9", start_s=2, jobs=())
-    assert "a second daemon at 10.0.0.9 registers" in site.failing
+    assert "a second daemon at 10.0.0.9 is registering" in site.failing
 
 
 @pytest.mark.parametrize("boot_s", [0, 500])

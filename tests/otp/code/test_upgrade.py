@@ -480,7 +480,7 @@ def test_bad_instructions_are_refused(world):
         ('from = "9"\nto = "2"\n', "not from 1 to 2"),
         ('from = "1"\nto = "2"\n[[instruction]]\ndo = "jump"\nmodule = "x"\n', "expected one of"),
         ('from = "1"\nto = "2"\n[[instruction]]\ndo = "load"\nmodule = "x"\n', "is not in release 2"),
-        ('from = "1"\nto = "2"\nform = 1\n', "unknown: form"),
+        ('from = "1"\nto = "2"\nform = 1\n', "unknown keys: form"),
         ("from = ", "relup.toml"),
     ):
         (where / "relup.toml").write_text(text)
