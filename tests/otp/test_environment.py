@@ -22,7 +22,8 @@ def test_fields_are_given_by_name_and_the_others_have_their_defaults():
 
 
 @pytest.mark.parametrize(
-    ("given", "why"), [({}, "missing required fields: dish"), ({"dish": "soup", "disch": 1}, "unknown fields: disch")]
+    ("given", "why"),
+    [({}, "is missing required fields: dish"), ({"dish": "soup", "disch": 1}, "got unknown fields: disch")],
 )
 def test_a_wrong_or_missing_name_is_an_error_when_it_is_made(given, why):
     with pytest.raises(TypeError, match=f"Kitchen {why}"):
