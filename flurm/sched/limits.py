@@ -46,7 +46,7 @@ def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms
         return None
     accounting, is_known = cluster.accounting, lowered(cluster.settings.cluster_name) in cluster.registry.sites
     if accounting.has_limits and accounting.keeper == "daemon" and not is_known:
-        return Verdict(_LIMIT, "the accounting daemon has not told the limits yet")
+        return Verdict(_LIMIT, "waiting for limits from the accounting daemon")
     if is_known and not terms.lineage and "associations" in accounting.enforced:
         return Verdict(Reason.INVALID_ACCOUNT)
     if not accounts.has_its_qos(cluster, terms):

@@ -202,7 +202,7 @@ class Pass:
         self._admitted = self._admitted or set(self._order)
         for job in parts:
             if job.id not in self._admitted or not is_ready(job, self.now_s):
-                return Verdict(Reason.RESOURCES, f"Part {arrays.shown_id(job)} is not ready", part=job.id)
+                return Verdict(Reason.RESOURCES, f"Component {arrays.shown_id(job)} is not ready", part=job.id)
         found = PartsFinder(self.cluster, self._screen, self._waiting, self._prospects, self._place_parts).places(parts)
         if isinstance(found, Verdict):
             return found

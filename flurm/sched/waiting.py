@@ -92,7 +92,7 @@ class Waiting:
             return found
         unfenced = [dataclasses.replace(shape, fence=Fence(shape.fence.own)) for shape in every]
         if together.places(unfenced, eligible, self.idle, self._timeline.now_s) is None:
-            return Verdict(Reason.RESOURCES, "The nodes in service have no room for all parts at once")
+            return Verdict(Reason.RESOURCES, "The available nodes cannot run all components of the job at once")
         lanes = {(shape.partition.name, shape.reservation) for shape in every}
         if found is None:
             found = BEHIND if lanes <= self.blocked else Verdict(Reason.RESOURCES, blocks=True)

@@ -52,7 +52,7 @@ def test_parts_that_never_fit_together_hold_nobody_up():
     site = Site()
     parts = run(site, spec_of(4), spec_of(1))
     assert site.states(*parts, site.run(4, 60)) == "PENDING PENDING RUNNING"
-    assert "no room for all parts" in site.reason(parts[0])
+    assert "cannot run all components" in site.reason(parts[0])
 
 
 def test_limits_and_licenses_count_all_parts_together():

@@ -83,7 +83,7 @@ PROLOG_PATIENCE_S = 1800
 
 _NO_FAULT_OF_ITS_OWN = frozenset({Errno.ESLURMD_CREDENTIAL_REVOKED, Errno.ESLURMD_INVALID_JOB_CREDENTIAL})
 _FLURMD_DRAIN_REASONS: dict[int, str | None] = {
-    Errno.ESLURMD_FORK_FAILED: "No job can begin: out of processes, or SlurmdSpoolDir is full or damaged",
+    Errno.ESLURMD_FORK_FAILED: "Cannot launch jobs: out of processes, or SlurmdSpoolDir is full or damaged",
     # A SPANK hook rejected the user's input. slurmd also uses this number for faults of the node, such as its cgroups.
     Errno.ESLURMD_EXECVE_FAILED: None,
 }
