@@ -6,6 +6,7 @@ so that the next release starts from the state itself and does not have to deriv
 
 from __future__ import annotations
 
+import msgspec
 import structlog
 
 from actors.published import Applied
@@ -40,6 +41,9 @@ def snapshot_now(env: Surroundings, *, is_stopped: bool = False) -> None:
         applied = env.published.applied
         if env.published.is_diverged or applied.index <= env.store.snapshots.newest_index():
             return
+        if env.published.consensus is not None and not env.published.consensus.has_stored_members:
+            # During bootstrap, the operator corrects a member's address by editing the file and restarting.
+            applied = msgspec.structs.replace(applied, configuration=None)
         write_snapshot(env, applied)
         log.info("snapshot taken", index=applied.index)
         if is_stopped and env.published.log_writer is None:

@@ -187,6 +187,7 @@ def test_one_that_is_no_member_says_so_and_takes_no_backup(cluster, tmp_path):
 @thorough_only
 def test_the_last_one_left_takes_no_backup_without_the_jobs_of_its_log(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(backups, "CATCH_UP_S", 0.1)
+    monkeypatch.setattr("flurm.application.snapshot_now", lambda *_, **__: None)  # They stop as if they had crashed.
     cluster.client("c1").submit("true", priority=0)
     for each in cluster.controllers.values():
         each.stop()
