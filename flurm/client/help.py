@@ -22,33 +22,55 @@ class About(NamedTuple):
     runs_them: bool = False
     signed_after: str = ""
     """The beginning of a command whose words may have a minus before them."""
+    example: str = ""
+    """The arguments of a typical call."""
 
 
 ABOUT = {
-    "sbatch": About("Submit a batch script.", "[SCRIPT [ARGUMENTS]]", runs_them=True),
+    "sbatch": About(
+        "Submit a batch script.", "[SCRIPT [ARGUMENTS]]", runs_them=True, example="--time=30 --cpus-per-task=2 job.sh"
+    ),
     "srun": About(
-        "Run parallel tasks as a step of the current job, or as a new job.", "COMMAND [ARGUMENTS]", runs_them=True
+        "Run parallel tasks as a step of the current job, or as a new job.",
+        "COMMAND [ARGUMENTS]",
+        runs_them=True,
+        example="--ntasks=2 hostname",
     ),
     "salloc": About(
-        "Allocate resources and hold them while a local command or shell runs.", "[COMMAND]", runs_them=True
+        "Allocate resources and hold them while a local command or shell runs.",
+        "[COMMAND]",
+        runs_them=True,
+        example="--nodes=1 --time=30",
     ),
-    "sattach": About("Attach to the input and output of a running job step.", "JOB.STEP"),
-    "sbcast": About("Copy a file to the nodes of a job.", "SOURCE DESTINATION"),
-    "squeue": About("List the jobs and steps in the queue."),
-    "sinfo": About("List partitions and the state of their nodes."),
-    "scancel": About("Cancel or signal jobs and steps.", "[JOB...]"),
+    "sattach": About("Attach to the input and output of a running job step.", "JOB.STEP", example="42.0"),
+    "sbcast": About("Copy a file to the nodes of a job.", "SOURCE DESTINATION", example="input.dat /tmp/input.dat"),
+    "squeue": About("List the jobs and steps in the queue.", example="--me"),
+    "sinfo": About("List partitions and the state of their nodes.", example="--Node --long"),
+    "scancel": About("Cancel or signal jobs and steps.", "[JOB...]", example="42"),
     "scontrol": About(
-        "Show and change jobs, nodes, partitions and reservations.", "[COMMAND [WORDS]]", signed_after="setdebugf"
+        "Show and change jobs, nodes, partitions and reservations.",
+        "[COMMAND [WORDS]]",
+        signed_after="setdebugf",
+        example="show job 42",
     ),
-    "sacct": About("Show accounting data for current and finished jobs and steps."),
-    "sacctmgr": About("Manage accounts, users, QOS, clusters and federations.", "[COMMAND ENTITY [WORDS]]"),
-    "sreport": About("Generate usage reports from accounting data.", "[AREA REPORT [WORDS]]"),
-    "sshare": About("Show fair-share values and usage by account and user."),
-    "sprio": About("Show the priority factors of pending jobs."),
-    "scrontab": About("List, edit or remove recurring jobs.", "[FILE]"),
-    "sstat": About("Show the resource usage of running job steps.", "[JOB[.STEP]...]"),
-    "sdiag": About("Show the controller's job, scheduler and RPC statistics."),
-    "strigger": About("Manage triggers, which run a program on a job, node or controller event."),
+    "sacct": About(
+        "Show accounting data for current and finished jobs and steps.",
+        example="--jobs=42 --format=JobID,State,Elapsed",
+    ),
+    "sacctmgr": About(
+        "Manage accounts, users, QOS, clusters and federations.",
+        "[COMMAND ENTITY [WORDS]]",
+        example="add account physics",
+    ),
+    "sreport": About(
+        "Generate usage reports from accounting data.", "[AREA REPORT [WORDS]]", example="cluster utilization"
+    ),
+    "sshare": About("Show fair-share values and usage by account and user.", example="--all"),
+    "sprio": About("Show the priority factors of pending jobs.", example="--jobs=42"),
+    "scrontab": About("List, edit or remove recurring jobs.", "[FILE]", example="-l"),
+    "sstat": About("Show the resource usage of running job steps.", "[JOB[.STEP]...]", example="--jobs=42.batch"),
+    "sdiag": About("Show the controller's job, scheduler and RPC statistics.", example="--all"),
+    "strigger": About("Manage triggers, which run a program on a job, node or controller event.", example="--get"),
 }
 _INQUIRIES = {"help": "h", "usage": "", "version": "V"}
 _AS_COMMANDS = (Word("help", 2), Word("version", 4))
@@ -91,7 +113,7 @@ def help_text(name: str) -> str:
     about = ABOUT[name]
     lines = [
         f"Usage: {name} [OPTIONS] {about.operands}".rstrip(),
-        f"{about.summary}\n\nOptions (same meaning as in Slurm):",
+        f"{about.summary}\n\nExample:\n  flurm {name} {about.example}\n\nOptions (same meaning as in Slurm):",
     ]
     lines += [f"  {'' if each.short else '    '}{spelled(each)}" for each in options_of(name)]
     return "\n".join(
