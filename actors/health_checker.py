@@ -19,6 +19,7 @@ from flurm.core.nodes.equipment import unconfined
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import Job
+from flurm.health_keys import KEY_BY_TASK
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
 FIRST_S = 0.2
@@ -93,7 +94,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         if cycles is not None and cycles.trouble:
             state["scheduler_failure"] = cycles.trouble
         if failing := self.system.env.failures.lasting():
-            state["failing"] = failing
+            state["failing"] = {KEY_BY_TASK.get(task, task): reason for task, reason in failing.items()}
         if state["status"] != before.get("status"):
             log.info("controller health changed", status=state["status"], missing=missing)
         self.system.env.published.health = state

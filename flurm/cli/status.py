@@ -16,6 +16,7 @@ from flurm.cli.common import NoControlAccess, ask, read_config
 from flurm.cli.main import config_option
 from flurm.cli.waiting import of_certificate, what_for
 from flurm.config import Config
+from flurm.health_keys import TASK_BY_KEY
 
 INSTEAD = {
     "memory": "memory limits are enforced by polling, and CPUs are bound by affinity",
@@ -91,7 +92,7 @@ def troubles(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if keys := status.get("awaits_restart"):
         yield "restart", f"restart the controller to apply the changes to {', '.join(keys)}"
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
-    yield from (("failing", f"{work}: {why}") for work, why in status.get("failing", {}).items())
+    yield from (("failing", f"{TASK_BY_KEY.get(key, key)}: {why}") for key, why in status.get("failing", {}).items())
 
 
 def page_advice(failure: str) -> str:
