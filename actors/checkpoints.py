@@ -114,7 +114,7 @@ class Checkpoints:
         except (StorageError, OSError) as problem:
             failure = str(problem)
         except Exception as problem:
-            log.exception("unexpected error while writing a checkpoint")
+            log.exception("unexpected error while writing a checkpoint (automatic backup)")
             failure = in_words(problem)
         now_s = self._env.clock.monotonic()
         self._pace.ended(begun_s, now_s)
@@ -163,5 +163,7 @@ class Checkpoints:
         else:
             told = Snapshots(before.taken, before.took_s, before.failed + 1, failure)
             if failure != before.failure:
-                log.warning("checkpoint failed", reason=failure)
+                log.warning(
+                    "checkpoint failed; this automatic backup of the cluster state was not written", reason=failure
+                )
         self._env.published.checkpoints = told

@@ -191,7 +191,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             self._count(exchange, time.monotonic() - began_s, desk)
         except DecodeError as error:
             desk.service.count_refusal("undecodable")
-            log.warning("cannot decode request", peer=arrival.peer[0], reason=str(error))
+            log.warning("controller cannot decode request from a client", peer=arrival.peer[0], reason=str(error))
         except Refusal as refusal:
             self._refuse(arrival, refusal, desk)
         except NotInCharge as not_here:
@@ -206,7 +206,12 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
     def _refuse(self, arrival: Arrival, refusal: Refusal, desk: Desk) -> None:
         desk.service.count_refusal(refusal.kind)
         if refusal.kind != RATE_LIMITED:  # The rate limiter logs as often as rl_log_freq allows.
-            log.warning("request refused", peer=arrival.peer[0], kind=refusal.kind, reason=refusal.detail)
+            log.warning(
+                "client request refused by the controller",
+                peer=arrival.peer[0],
+                kind=refusal.kind,
+                reason=refusal.detail,
+            )
         if refusal.reply is not None:
             self._send_quietly(arrival.connection, refusal.reply)
 
@@ -243,10 +248,12 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             return (yield from desk.service.answer(exchange, self.system))
         except Overloaded as error:
             desk.service.count_refusal("overloaded")
-            log.warning("request refused", peer=exchange.peer[0], kind="overloaded", reason=str(error))
+            log.warning(
+                "client request refused by the controller", peer=exchange.peer[0], kind="overloaded", reason=str(error)
+            )
             return desk.service.failure(exchange, error)
         except (OtpError, StorageError) as error:
-            log.error("request failed", message=exchange.name, reason=str(error))
+            log.error("client request failed in the controller", message=exchange.name, reason=str(error))
             return desk.service.failure(exchange, error)
 
     def _send(self, connection: Any, reply: Reply) -> None:

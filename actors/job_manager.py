@@ -114,7 +114,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             else:
                 self._execute(command, sender)
         except Exception:
-            log.exception("request failed", command=type(command).__name__)
+            log.exception("job request failed with an unexpected error", command=type(command).__name__)
             return Rejected(Refusal.INTERNAL)
         return None
 

@@ -56,7 +56,9 @@ class PartitionManager(GenServer[ControllerEnvironment]):
                 return Rejected(Refusal.INVALID_NODE_NAME)
             self.cast(CONSENSUS, m.propose(command, sender))
         except Exception:
-            log.exception("request failed", command=type(command).__name__)
+            log.exception(
+                "request failed with an unexpected error in the partition manager", command=type(command).__name__
+            )
             return Rejected(Refusal.INTERNAL)
         return None
 

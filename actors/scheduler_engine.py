@@ -281,7 +281,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             state.statistics.trouble = selection.trouble
             if plan is not None:
                 return name, plan
-        raise PolicyFailed("no scheduler plugin produced a plan")
+        raise PolicyFailed("no scheduler plugin produced a plan (the list of jobs to start)")
 
     def _ask(self, name: str, request: m.MakePlan, selection: Selection) -> Plan | None:
         self._ensure_plugins(name)

@@ -45,14 +45,14 @@ def snapshot_now(env: Surroundings, *, is_stopped: bool = False) -> None:
             # During bootstrap, the operator corrects a member's address by editing the file and restarting.
             applied = msgspec.structs.replace(applied, configuration=None)
         write_snapshot(env, applied)
-        log.info("snapshot taken", index=applied.index)
+        log.info("cluster state snapshot taken", index=applied.index)
         if is_stopped and env.published.log_writer is None:
             env.store.segments.truncate_prefix(env.store.snapshots.oldest_index())
 
     try:
         begun("takes a snapshot", write).result(TIMEOUT_S)
     except TimeoutError:
-        log.error("snapshot timed out; the next start replays the log", timeout_s=TIMEOUT_S)
+        log.error("cluster state snapshot timed out; the next start replays the log", timeout_s=TIMEOUT_S)
     except Exception as error:
         is_bug = not isinstance(error, StorageError | OSError)
-        log.error("snapshot failed; the next start replays the log", reason=str(error), exc_info=is_bug)
+        log.error("cluster state snapshot failed; the next start replays the log", reason=str(error), exc_info=is_bug)

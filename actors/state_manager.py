@@ -444,7 +444,7 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _snapshot_taken(self, done: m.SnapshotTaken, before: m.Snapshots, state: State) -> None:
         state.snapshot_begun, state.snapshot_index = False, done.index
         self.system.env.published.snapshots = m.Snapshots(before.taken + 1, done.took_s, before.failed)
-        log.info("snapshot taken", index=done.index, took_s=round(done.took_s, 3))
+        log.info("cluster state snapshot taken", index=done.index, took_s=round(done.took_s, 3))
         self.cast(CONSENSUS, SnapshotTaken(done.index, done.term))
         if len(state.cluster.jobs) > JOBS_AN_INTERVAL_IN_A_RUSH:
             state.rests += 1
@@ -452,7 +452,7 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _snapshot_failed(self, done: m.SnapshotTaken, reason: str, before: m.Snapshots) -> None:
         self.system.env.published.snapshots = m.Snapshots(before.taken, before.took_s, before.failed + 1, reason)
-        log.error("snapshot failed", index=done.index, reason=reason, again_s=SNAPSHOT_AGAIN_S)
+        log.error("cluster state snapshot failed", index=done.index, reason=reason, again_s=SNAPSHOT_AGAIN_S)
         if done.lost is not None:
             raise done.lost  # the log is read again, and what was in it kept again
         self.send_after(SNAPSHOT_AGAIN_S, SNAPSHOT_AGAIN)

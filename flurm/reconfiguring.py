@@ -141,4 +141,4 @@ class Reconfiguring:
         client_conf.write(env.config)
         for warning in reading.config.warnings:
             log.warning("configuration warning", oddity=warning)
-        log.info("reconfigured", source=reading.config.slurm_conf or reading.config.source or "defaults")
+        log.info("controller reconfigured", source=reading.config.slurm_conf or reading.config.source or "defaults")

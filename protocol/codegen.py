@@ -280,7 +280,10 @@ class UnpackWriter(Writer):
                 with self.indented():
                     self.value(target, of, served)
             case _:
-                raise SchemaError(f"{self.record.__name__}.{served}: no code for {wire_type!r}")
+                raise SchemaError(
+                    f"{self.record.__name__}.{served}: cannot generate an encoder or decoder for the field type "
+                    f"{wire_type!r}"
+                )
 
     def _string(self, target: str, served: str) -> None:
         self.put("(_n,) = _u32(_d, _o)", served)
@@ -514,7 +517,10 @@ class PackWriter(Writer):
                 with self.indented():
                     self.value(source, of, served)
             case _:
-                raise SchemaError(f"{self.record.__name__}.{served}: no code for {wire_type!r}")
+                raise SchemaError(
+                    f"{self.record.__name__}.{served}: cannot generate an encoder or decoder for the field type "
+                    f"{wire_type!r}"
+                )
 
     def _string(self, source: str, served: str) -> None:
         self.piece(f"_text[{source}]", served)
@@ -610,4 +616,4 @@ def _count(count: int, smallest: int, data: bytes, offset: int) -> None:
 
 
 def _wrong_count(given: int, expected: int, name: str) -> None:
-    raise ValueError(f"{given} elements, but {name} is {expected}")
+    raise ValueError(f"the list has {given} elements, but {name} is {expected}")

@@ -172,7 +172,7 @@ def _in_version(record: type[Record], version: int) -> Codec:
 def _body_codec(number: int, version: int) -> Codec:
     """Codec of the body of message `number`: for bodies inside bodies."""
     if number not in BODIES:
-        raise ValueError(f"message {number} has no layout")
+        raise ValueError(f"Slurm message {number} has no layout (field list) defined")
     record = BODIES[number]
     if record is None:
         return _EMPTY

@@ -84,7 +84,9 @@ def make_reply(
     reply = Frame(msg_type, request.version, flags, body, ret_list=ret_list or [])
     if is_signed_reply(msg_type, request.version):
         if signer is None:
-            raise ValueError(f"a reply of type {msg_type} in this version needs a signer")
+            raise ValueError(
+                f"a reply of type {msg_type} must carry a credential in this Slurm version, so it needs a signer"
+            )
         reply.auth = signer.auth_section(msg_type, body, now_s, peer_uid, request.version)
     else:
         reply.flags |= _NO_CREDENTIAL

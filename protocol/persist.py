@@ -294,7 +294,7 @@ class PersistServer(_Connection):
         """Do not take the connection; also the last word after an opening that made no sense. A sibling is told the
         `version` all the same: one of 22.05 makes its next try in whatever stands there."""
         if self.version is not None:
-            raise PersistError("the connection was already accepted")
+            raise PersistError("the persistent connection was already accepted")
         self._need(State.OPENING, State.FAILED)
         self.state = State.CLOSED
         return self._reply(PersistReply(comment, flags, rc, version or self._init_number))

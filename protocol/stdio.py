@@ -177,7 +177,7 @@ class _Streams:
     def receive_data(self, data: bytes) -> None:
         """Take bytes from the peer."""
         if self._failed:
-            raise StreamError("this connection has failed")
+            raise StreamError("the task I/O connection between srun and the node has failed")
         self._buffer += data
 
     def receive_eof(self) -> None:
@@ -258,7 +258,7 @@ class SrunStreams(_Streams):
 
     def _input(self, gtaskid: int) -> PacketType:
         if self.init is None:
-            raise StreamError("the node has not sent its I/O init message yet")
+            raise StreamError("the node has not sent its I/O init message yet, so srun cannot send input to its tasks")
         if gtaskid == ALL_TASKS:
             return PacketType.ALL_STDIN
         if gtaskid not in self._tasks[self.init.nodeid]:
@@ -320,7 +320,7 @@ class StepStreams(_Streams):
     def open(self) -> bytes:
         """The opening; before anything else, and once."""
         if self._opened:
-            raise StreamError("the I/O init message was already sent")
+            raise StreamError("the I/O init message was already sent to srun; it opens a task I/O connection only once")
         self._opened = True
         return encode_init(self.init)
 
@@ -349,7 +349,9 @@ class StepStreams(_Streams):
 
     def _place(self, stream: PacketType, gtaskid: int) -> int:
         if not self._opened:
-            raise StreamError("the I/O init message must be sent first")
+            raise StreamError(
+                "the I/O init message must be sent first, to identify the node to srun before any task output"
+            )
         if stream not in (PacketType.STDOUT, PacketType.STDERR):
             raise StreamError(f"a step daemon does not send {stream.name}")
         if (stream, gtaskid) in self._sent_ends:

@@ -136,7 +136,7 @@ def _flat(entries: tuple[Entry, ...], version: int, given: Mapping[str, object],
             case Field():
                 yield entry
             case _:
-                raise SchemaError(f"cannot build an encoding template for {entry!r}")
+                raise SchemaError(f"cannot pre-encode a Slurm record for reuse: unsupported field {entry!r}")
 
 
 def _maker(of: WireType, version: int, text: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
@@ -151,7 +151,7 @@ def _maker(of: WireType, version: int, text: Callable[[Any], bytes]) -> Callable
             return lambda values: count(len(values)) + b"".join(map(one, values))
     if of is string or of is bits:
         return text if of is string else bits_form
-    raise SchemaError(f"cannot build an encoding template for {of!r}")
+    raise SchemaError(f"cannot pre-encode a Slurm record for reuse: unsupported field type {of!r}")
 
 
 def _nothing(value: object) -> bytes:

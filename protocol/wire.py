@@ -72,7 +72,7 @@ def read_bits(data: bytes, offset: int) -> tuple[Bits | None, int]:
     offset += 4
     end = offset + length
     if length < 3 or data[end - 1] or data[offset : offset + 2] != b"0x":
-        raise ValueError("bitmap without a hexadecimal mask")
+        raise ValueError("the Slurm message has a bitmap without a hexadecimal mask")
     digits = data[offset + 2 : end - 1]
     mask = int(digits, 16) if digits else 0
     if len(digits) != (size + 3) // 4 or digits.translate(None, b"0123456789ABCDEF"):

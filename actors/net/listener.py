@@ -317,7 +317,9 @@ class Listener:
         """Close a connection that has not sent a request, and tell why."""
         self._park.drop(partial)
         self.counters.dropped[kind] += 1
-        log.warning("connection dropped", peer=partial.peer[0], kind=kind, reason=reason)
+        log.warning(
+            "client connection dropped before its request was read", peer=partial.peer[0], kind=kind, reason=reason
+        )
 
     def _ended(self, partial: Partial) -> None:
         """The peer has closed; that is a fault only inside a request."""

@@ -224,7 +224,7 @@ class NodeDaemon:
         for exchanges in (self.system.env.lingering, self.system.env.launching, self.system.env.ordering):
             exchanges.trusted_uids = settings.trusted_uids
         self.system.cast(m.REGISTRAR, REGISTER)
-        log.info("reconfigured")
+        log.info("node daemon reconfigured")
 
     def _settings(self, config: Config) -> Settings:
         return settings_of(

@@ -75,7 +75,7 @@ class Handler(GenServer[NodeEnvironment]):
             else:
                 self._introduce(client, frame)
         except DecodeError as error:
-            log.warning("cannot decode request", peer=arrival.peer[0], reason=str(error))
+            log.warning("node daemon cannot decode request", peer=arrival.peer[0], reason=str(error))
         except OSError as error:
             log.debug("client disconnected", peer=arrival.peer[0], reason=str(error))
         finally:
@@ -87,7 +87,7 @@ class Handler(GenServer[NodeEnvironment]):
         try:
             identity = client.identify(frame)
             record = record_in(frame)
-            log.debug("request received", message=message_name(frame.msg_type), uid=identity.uid)
+            log.debug("request received by the node daemon", message=message_name(frame.msg_type), uid=identity.uid)
             exchange = Exchange(frame, identity, record, client.connection, client.peer[0])
             response = refused(exchange, self.system)
             if response is None:
@@ -173,7 +173,7 @@ def _failure(frame: Frame, error: Exception) -> Response:
     """What to answer where a request cannot be read or believed, or where our own process for it is not there."""
     name = message_name(frame.msg_type)
     if isinstance(error, OtpError):
-        log.error("request failed", message=name, reason=str(error))
+        log.error("request failed in the node daemon", message=name, reason=str(error))
         return code(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
-    log.warning("request refused", message=name, reason=str(error))
+    log.warning("request refused by the node daemon", message=name, reason=str(error))
     return code(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)

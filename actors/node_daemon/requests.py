@@ -64,7 +64,7 @@ def refused(exchange: Exchange, system: NodeSystem) -> Response | None:
     number = refusal(row.who, uid, settings.trusted_uids, lambda: owner(exchange, system))
     if number is None:
         return None
-    log.warning("request refused", message=msg_type, uid=uid, reason=number.name)
+    log.warning("request refused by the node daemon", message=msg_type, uid=uid, reason=number.name)
     return row.refuse(number, system)
 
 
@@ -148,7 +148,12 @@ def _hand_on_an_end(exchange: Exchange, system: NodeSystem) -> Response:
 
 def _manage_nothing(exchange: Exchange, system: NodeSystem) -> Response:
     """slurmctld has sent a command here, as to the manager of its job's steps."""
-    log.warning("request refused", message=exchange.frame.msg_type, uid=exchange.identity.uid, reason=NO_MANAGER)
+    log.warning(
+        "request refused by the node daemon",
+        message=exchange.frame.msg_type,
+        uid=exchange.identity.uid,
+        reason=NO_MANAGER,
+    )
     return Response(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(Errno.ESLURM_NOT_SUPPORTED, NO_MANAGER))
 
 
@@ -205,7 +210,7 @@ def _set_log_level(exchange: Exchange, system: NodeSystem) -> Response:
 
 
 def _shutdown(exchange: Exchange, system: NodeSystem) -> None:
-    log.info("shutdown requested", uid=exchange.identity.uid)
+    log.info("node daemon shutdown requested", uid=exchange.identity.uid)
     system.env.shutdown()
 
 

@@ -43,7 +43,7 @@ class Upkeep:
         finally:
             self._checking.release()
         if failure is not None:
-            log.error("health check failed", reason=failure)
+            log.error("node health check failed (HealthCheckProgram)", reason=failure)
 
     def reboot(self, features: str) -> None:
         """Start the RebootProgram, with the daemon's own environment and the features wanted afterwards, if any."""

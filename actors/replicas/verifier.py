@@ -144,11 +144,15 @@ class ReplicaVerifier:
         if new.agreement is old.agreement:
             return
         if new.agreement is Agreement.DIVERGED:
-            log.error("state diverged from the majority; refusing clients", index=new.index, majority=new.others)
+            log.error(
+                "this controller's state diverged from the majority; refusing clients",
+                index=new.index,
+                majority=new.others,
+            )
         elif new.agreement is Agreement.DISPUTED:
             log.error("controller states differ and no majority agrees", index=new.index, differing=new.others)
         elif new.agreement is Agreement.AGREES and old.problem:
-            log.info("state agrees with the majority again", index=new.index)
+            log.info("this controller's state agrees with the majority again", index=new.index)
         if Agreement.DIVERGED in (old.agreement, new.agreement):
             self._system.cast(STATE_MANAGER, m.DivergenceChanged())
 
@@ -158,7 +162,11 @@ class ReplicaVerifier:
                 kept = repair.replace_state(self._env, self._peers, source)
                 self._system.call(STATE_MANAGER, m.Reload(), RELOAD_TIMEOUT_S)
             except (repair.RepairFailed, PeerError, StorageError, OtpError) as error:
-                log.error("state repair failed", source=source, reason=str(error))
+                log.error(
+                    "state repair failed: cannot replace this controller's diverged state with another controller's",
+                    source=source,
+                    reason=str(error),
+                )
                 self._env.failures.tell("state repair", str(error))
                 continue
             log.warning(

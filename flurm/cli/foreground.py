@@ -84,7 +84,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     client_conf.link(config)
     started()
     reason = application.wait()
-    log.info("stopping", reason=reason)
+    log.info("controller is stopping", reason=reason)
     client_conf.unlink(config)
     application.stop()
     if application.failure is not None:

@@ -79,7 +79,7 @@ def first_free(ports: Sequence[int], host: str = "") -> socket.socket:
     for port in ports:
         with contextlib.suppress(OSError):
             return socket.create_server((host, port), family=family, backlog=4096, dualstack_ipv6=both)
-    raise OSError(errno.EADDRINUSE, f"none of the ports {ports} is free")
+    raise OSError(errno.EADDRINUSE, f"cannot listen for connections: none of the ports {ports} is free")
 
 
 def local_user_of(connection: socket.socket) -> int | None:
@@ -139,5 +139,5 @@ def diagnose(family: int, local: tuple[bytes, int], remote: tuple[bytes, int]) -
         answer = kernel.recv(1 << 12, socket.MSG_DONTWAIT)
     kind, state, uid, inode = _DIAG_REPLY.unpack_from(answer.ljust(_DIAG_REPLY.size, b"\0"))
     if kind != _SOCK_DIAG_BY_FAMILY:  # no such connection, or a kernel without the module: it says the same of both
-        raise OSError(errno.ENOENT, "the kernel did not report the owner of the connection")
+        raise OSError(errno.ENOENT, "the kernel did not report which user owns the local TCP connection")
     return state, uid, inode

@@ -56,12 +56,12 @@ def unpack_lz4(packed: bytes, size: int) -> bytes:
             back = packed[at] | packed[at + 1] << 8
             length, at = _length(packed, at + 2, token & 15)
             if not 0 < back <= len(out) or len(out) + length + 4 > size:
-                raise ValueError("invalid LZ4 block")
+                raise ValueError("invalid LZ4 block in a compressed sbcast file")
             _repeat(out, back, length + 4)
     except IndexError as error:
-        raise ValueError("truncated LZ4 block") from error
+        raise ValueError("truncated LZ4 block in a compressed sbcast file") from error
     if len(out) > size:
-        raise ValueError("the LZ4 block is longer than its declared size")
+        raise ValueError("cannot decompress the sbcast file: the LZ4 block is longer than its declared size")
     return bytes(out)
 
 

@@ -87,9 +87,9 @@ def _config(bundle: Path, argv: list[str], variables: list[str], *, is_script: b
         by_name = {each.partition("=")[0]: each for each in (*config["process"].get("env", ()), *variables)}
         config["process"] |= {"args": argv, "env": list(by_name.values()), "terminal": os.isatty(0)}
     except ValueError as error:
-        raise ValueError(f"the bundle's config.json is not valid JSON: {error}") from None
+        raise ValueError(f"the container bundle's config.json is not valid JSON: {error}") from None
     except (KeyError, TypeError, AttributeError):
-        raise ValueError("the bundle's config.json must define root.path and process") from None
+        raise ValueError("the container bundle's config.json must define root.path and process") from None
     return config
 
 

@@ -66,5 +66,8 @@ def _bpf(command: int, attributes: bytes) -> int:
     number = ctypes.c_long(_BPF.get(os.uname().machine, _BPF_ELSEWHERE))
     result: int = ctypes.CDLL(None, use_errno=True).syscall(number, command, attributes, len(attributes))
     if result < 0:
-        raise OSError(ctypes.get_errno(), f"device filter: {os.strerror(ctypes.get_errno())}")
+        raise OSError(
+            ctypes.get_errno(),
+            f"cannot restrict the job's device access with a cgroup device filter: {os.strerror(ctypes.get_errno())}",
+        )
     return result

@@ -40,7 +40,7 @@ def bind_memory(wish: dict[str, Any], node: str, task_id: int, local: int) -> st
     mask = numa_mask(wish["kind"], wish["listed"], local, of_cpus or dict.fromkeys(own, 0), own)
     binds = wish["kind"] != "NONE"
     if binds and not (_set_policy(mask, wish["prefers"]) if of_cpus else mask == 1):  # a kernel without NUMA has one
-        raise ValueError(f"{node} has no memory at NUMA mask {mask:#x}")
+        raise ValueError(f"{node} has no memory at NUMA mask {mask:#x}, which --mem-bind selects")
     how = f"{' PREFER ' if wish['prefers'] else '='}{wish['kind']}"
     return f"mem-bind{how} - {node}, task {task_id:2} {local:2} [{os.getpid()}]: mask {mask:#x}{' set' * binds}"
 

@@ -22,7 +22,7 @@ def send_away(loop: Loop, address: tuple[str, int], message: bytes, lost: Callab
     def go_on(events: int) -> None:
         try:
             if error := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                raise OSError(error, "cannot connect to send the message")
+                raise OSError(error, f"the step daemon cannot connect to {address[0]}:{address[1]}")
             del rest[: connection.send(rest, NO_SIGNAL)]
         except BlockingIOError:
             return

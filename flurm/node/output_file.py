@@ -94,7 +94,7 @@ def read(path: str, owner_uid: int, offset: int, length: int) -> tuple[int, byte
         if file.has_foreign_link:
             raise error(errno.ELOOP)
         if owner_uid not in (os.geteuid(), status.st_uid) and not file.is_public:
-            raise PermissionError(errno.EACCES, "the file does not belong to the job's owner")
+            raise PermissionError(errno.EACCES, "the output file does not belong to the job's owner")
         position = max(0, status.st_size + offset) if offset < 0 else offset
         return position, os.pread(file.fd, length, position)
 

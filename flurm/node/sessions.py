@@ -48,11 +48,11 @@ class Sessions:
     def adopt(self, pid: int) -> None:
         """Takes a process into the job's control group and onto its CPUs. Raises OSError."""
         if pid <= 1 or pid == os.getpid() or (start := processes.start_time(pid)) is None:
-            raise ProcessLookupError(0, "no such login process")
+            raise ProcessLookupError(0, "the SSH login process from pam_slurm_adopt has exited or has an invalid PID")
         if self._cgroup:
             self._cgroup.enter(pid)
         elif self._plan["denied"]:
-            raise PermissionError(0, "cannot restrict the login to the job's devices without a cgroup")
+            raise PermissionError(0, "cannot restrict the SSH login to the job's devices without a cgroup")
         kernel.bind_cpus(self._plan["cpu_ids"], pid)
         self.adopted = [*filter(_lives, self.adopted), Process.of(pid, start)]
         self._known.append(self.adopted[-1])

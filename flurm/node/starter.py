@@ -92,10 +92,10 @@ def _run(words: list[object], manager: int) -> int:
     """It begins as root, so with nothing of the user's environment. Raises OSError, ValueError."""
     text = os.fsencode("\0".join(map(str, words)) + "\0")
     if text.count(0) != len(words):
-        raise ValueError("an argument for the job starter contains a NUL byte")
+        raise ValueError("an argument for the helper program that starts batch scripts contains a NUL byte")
     with files.nameless() as given:
         if given.write(text) != len(text):
-            raise OSError("the arguments for the job starter were only partly written")
+            raise OSError("the arguments for the helper program that starts batch scripts were only partly written")
         handles = [
             (os.POSIX_SPAWN_DUP2, given.fileno(), 0),
             (os.POSIX_SPAWN_DUP2, manager, _MANAGER),

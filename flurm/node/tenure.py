@@ -72,7 +72,9 @@ def _manage(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
         return False, False
     plan = spool.read_record(os.curdir, spool.PLAN)
     if plan is None:
-        raise RuntimeError(f"step directory {directory} contains no launch plan")
+        raise RuntimeError(
+            f"step directory {directory} contains no launch plan (the file that tells the step daemon what to run)"
+        )
     kind = SrunStep if "srun" in plan else ExternStep if plan.get("step") == "extern" else StepManager
     if "spank" in plan:
         from flurm.node.spank.steps import SrunStepWithPlugins, StepWithPlugins

@@ -160,11 +160,11 @@ class GenServer(Behaviour[E]):
 
     def handle_call(self, request: Any, sender: Sender, state: Any) -> Reply | NoReply | Stop:
         """Answer a request, now (`Reply`) or later (`NoReply`, then `reply(sender, value)`)."""
-        raise NotImplementedError(f"{type(self).__name__} does not implement handle_call: {request!r}")
+        raise NotImplementedError(f"actor {type(self).__name__} does not implement handle_call: {request!r}")
 
     def handle_cast(self, message: Any, state: Any) -> NoReply | Stop:
         """Take a message that nobody waits for."""
-        raise NotImplementedError(f"{type(self).__name__} does not implement handle_cast: {message!r}")
+        raise NotImplementedError(f"actor {type(self).__name__} does not implement handle_cast: {message!r}")
 
     def handle_info(self, message: Any, state: Any) -> NoReply | Stop:
         """Take what the runtime sends: timers, Down, Exit, Response, TIMEOUT. Ignores it by default, as OTP does."""
@@ -172,7 +172,7 @@ class GenServer(Behaviour[E]):
 
     def handle_continue(self, what: Any, state: Any) -> NoReply | Stop:
         """Go on after a result with `continue_`, before the next message."""
-        raise NotImplementedError(f"{type(self).__name__} does not implement handle_continue: {what!r}")
+        raise NotImplementedError(f"actor {type(self).__name__} does not implement handle_continue: {what!r}")
 
     def terminate(self, reason: Any, state: Any) -> None:
         """Release what the process holds. Runs on every exit but a kill."""

@@ -180,12 +180,12 @@ class GenStatem(Behaviour[E]):
 
     def init(self, args: dict[str, Any]) -> Begin | StopInit | Ignore:
         """The first state and the first data. The starter waits for this."""
-        raise NotImplementedError(f"{type(self).__name__} does not implement init")
+        raise NotImplementedError(f"state machine actor {type(self).__name__} does not implement init")
 
     def handle_event(self, event: Any, state: Any, data: Any) -> Result:
         """Take an event in a state (HANDLE_EVENT mode)."""
         raise NotImplementedError(
-            f"{type(self).__name__} does not implement handle_event: {event!r} in state {state!r}"
+            f"state machine actor {type(self).__name__} does not implement handle_event: {event!r} in state {state!r}"
         )
 
     def terminate(self, reason: Any, state: Any, data: Any) -> None:
@@ -355,7 +355,7 @@ class StatemServer(GenServer):
     def _go(self, result: Any, machine: Machine) -> bool:
         """Take over the new state and data; whether the state is entered, anew or again."""
         if not isinstance(result, NextState | KeepState | RepeatState):
-            raise TypeError(f"{self.module_name()}: bad return value {result!r}")
+            raise TypeError(f"{self.module_name()}: bad return value {result!r} from a state machine callback")
         if result.data is not UNCHANGED:
             machine.data = result.data
         if isinstance(result, NextState) and result.state != machine.state:

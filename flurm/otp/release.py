@@ -180,7 +180,7 @@ def read_relup(release: Release, from_version: str | None) -> Relup | None:
     except (OSError, tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
         raise CodeError(f"{path}: {error}") from error
     except KeyError as error:
-        raise CodeError(f"{path}: {error} is missing") from error
+        raise CodeError(f"{path}: {error} is missing from the upgrade instructions") from error
     if fields:
         raise CodeError(f"{path}: unknown keys: {', '.join(fields)}; expected from, to, instruction")
     from_version = from_version or relup.from_version
@@ -191,7 +191,9 @@ def read_relup(release: Release, from_version: str | None) -> Relup | None:
         )
     for step in relup.instructions:
         if step.do not in ACTIONS:
-            raise CodeError(f"{path}: do = {step.do!r}, expected one of {', '.join(ACTIONS)}")
+            raise CodeError(
+                f"invalid upgrade instruction in {path}: do = {step.do!r}, expected one of {', '.join(ACTIONS)}"
+            )
         if step.do != REMOVE and step.module not in release.modules:
             raise CodeError(f"{path} names {step.module}, which is not in release {release.version}")
     return relup

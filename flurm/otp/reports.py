@@ -20,7 +20,7 @@ SHOWN_MESSAGES = 10
 def crash(process: Any, reason: Any) -> None:
     """A process died of something other than an orderly reason."""
     _log.error(
-        "process crashed",
+        "internal actor process crashed",
         report="crash",
         initial_call=process.module.module_name(),
         pid=str(process.pid),
@@ -41,7 +41,7 @@ def crash(process: Any, reason: Any) -> None:
 def terminated(process: Any, reason: Any) -> None:
     """A server's own account of its end."""
     _log.error(
-        "server terminating",
+        "internal actor is terminating after an error",
         report="terminate",
         label=("gen_server", "terminate"),
         name=repr(process),
@@ -55,7 +55,7 @@ def terminated(process: Any, reason: Any) -> None:
 def supervisor(name: str, context: str, reason: Any, spec: Any, pid: Any) -> None:
     """`context` is OTP's: start_error, child_terminated, shutdown_error, shutdown."""
     _log.error(
-        "supervisor report",
+        "supervisor reports a failure of one of its actors",
         report="supervisor",
         supervisor=name,
         error_context=context,
@@ -67,7 +67,13 @@ def supervisor(name: str, context: str, reason: Any, spec: Any, pid: Any) -> Non
 def progress(name: str, spec: Any, pid: Any, *, restarted: bool) -> None:
     """A child was started; told louder when it was started again."""
     log = _log.info if restarted else _log.debug
-    log("progress", report="progress", supervisor=name, started=offender(spec, pid), restarted=restarted)
+    log(
+        "supervisor started an actor",
+        report="progress",
+        supervisor=name,
+        started=offender(spec, pid),
+        restarted=restarted,
+    )
 
 
 def overloaded(process: Any, waiting: int) -> None:

@@ -53,16 +53,23 @@ class Child(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if self.restart not in RESTARTS:
-            raise SpecError(f"child {self.id}: restart is {self.restart!r}, expected one of {', '.join(RESTARTS)}")
+            raise SpecError(
+                f"supervised child {self.id}: restart is {self.restart!r}, expected one of {', '.join(RESTARTS)}"
+            )
         if self.type not in (None, WORKER, SUPERVISOR):
-            raise SpecError(f"child {self.id}: type is {self.type!r}, expected {WORKER} or {SUPERVISOR}")
+            raise SpecError(f"supervised child {self.id}: type is {self.type!r}, expected {WORKER} or {SUPERVISOR}")
         valid = self.shutdown_ms in (None, BRUTAL, INFINITY)
         if not valid and not (isinstance(self.shutdown_ms, int) and self.shutdown_ms >= 0):
-            raise SpecError(f"child {self.id}: shutdown_ms is {self.shutdown_ms!r}, expected ms, BRUTAL or INFINITY")
+            raise SpecError(
+                f"supervised child {self.id}: shutdown_ms is {self.shutdown_ms!r}, expected ms, BRUTAL or INFINITY"
+            )
         if isinstance(self.start, str) and self.start.count(":") != 1:
-            raise SpecError(f"child {self.id}: start is {self.start!r}, expected 'module:Name'")
+            raise SpecError(f"supervised child {self.id}: start is {self.start!r}, expected 'module:Name'")
         if self.significant and self.restart == PERMANENT:
-            raise SpecError(f"child {self.id}: a permanent child cannot be significant")
+            raise SpecError(
+                f"supervised child {self.id}: a permanent child cannot be significant: it is always restarted, so its"
+                " exit cannot shut down its supervisor"
+            )
 
     @property
     def kind(self) -> str:
@@ -92,27 +99,44 @@ class Supervisor(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if self.strategy not in STRATEGIES:
-            raise SpecError(f"strategy is {self.strategy!r}, expected one of {', '.join(STRATEGIES)}")
+            raise SpecError(
+                f"the supervisor's restart strategy is {self.strategy!r}, expected one of {', '.join(STRATEGIES)}"
+            )
         if self.intensity < 0 or self.period_s <= 0:
             raise SpecError(
-                f"invalid restart intensity {self.intensity} in {self.period_s} s: intensity must be >= 0 and "
+                f"invalid restart intensity {self.intensity} in {self.period_s} s (the supervisor's limit on "
+                "restarts): intensity must be >= 0 and "
                 "period_s must be > 0"
             )
         if self.auto_shutdown not in (NEVER, ANY_SIGNIFICANT, ALL_SIGNIFICANT):
-            raise SpecError(f"invalid auto_shutdown value {self.auto_shutdown!r}")
+            raise SpecError(
+                f"invalid auto_shutdown value {self.auto_shutdown!r}: this option sets when a supervisor exits with "
+                f"its children, and must be {NEVER}, {ANY_SIGNIFICANT} or {ALL_SIGNIFICANT}"
+            )
         strays = [child for child in self.children if not isinstance(child, Child)]
         if strays:
-            raise SpecError(f"invalid child spec: {strays[0]!r}")
+            raise SpecError(f"invalid child spec: {strays[0]!r}; each child of a supervisor must be a Child object")
         ids = [child.id for child in self.children]
         twice = {id for id in ids if ids.count(id) > 1}
         if twice:
-            raise SpecError(f"duplicate child: {', '.join(sorted(twice))}")
+            raise SpecError(
+                f"the children of a supervisor need unique IDs; duplicate child: {', '.join(sorted(twice))}"
+            )
         if self.strategy == SIMPLE_ONE_FOR_ONE and len(ids) != 1:
-            raise SpecError(f"{SIMPLE_ONE_FOR_ONE} takes exactly one child as its template, not {len(ids)}")
+            raise SpecError(
+                f"a supervisor that starts identical children on demand with {SIMPLE_ONE_FOR_ONE} takes exactly one "
+                f"child as its template, not {len(ids)}"
+            )
         if self.strategy == SIMPLE_ONE_FOR_ONE and self.auto_shutdown != NEVER:
-            raise SpecError(f"bad combination: {SIMPLE_ONE_FOR_ONE} and auto_shutdown {self.auto_shutdown}")
+            raise SpecError(
+                "bad combination of supervisor options: a supervisor that starts its children on demand "
+                f"({SIMPLE_ONE_FOR_ONE}) cannot exit automatically when they do (auto_shutdown={self.auto_shutdown})"
+            )
         if self.auto_shutdown == NEVER and any(child.significant for child in self.children):
-            raise SpecError("a significant child needs auto_shutdown")
+            raise SpecError(
+                "a significant child needs auto_shutdown enabled on its supervisor, because significant=True means "
+                "that the child's exit can shut the supervisor down"
+            )
 
 
 def resolve(start: Any) -> Any:

@@ -223,7 +223,9 @@ def start_module(start: Any, args: dict[str, Any]) -> tuple[GenServer, dict[str,
         server = SupervisorServer()
         server._source = (start, args)  # known before its init: an upgrade asks for it
         return server, {"start": start, "args": args}
-    raise SpecError(f"{start!r} is {target!r}, expected a GenServer class or a Supervisor")
+    raise SpecError(
+        f"cannot start a supervised actor: {start!r} is {target!r}, expected a GenServer class or a Supervisor"
+    )
 
 
 class Administration:

@@ -427,9 +427,14 @@ class Upgrader:
             return
         except CallTimeout as error:
             self._system.kill(process.pid)
-            raise UpgradeFailed(f"code_change of {name} timed out; restarting the process") from error
+            raise UpgradeFailed(
+                f"code_change of {name} timed out while converting that actor's state for the hot upgrade; restarting"
+                " the process"
+            ) from error
         except Exception as error:
-            raise UpgradeFailed(f"code_change of {name} failed: {error}") from error
+            raise UpgradeFailed(
+                f"cannot convert an actor's state for the hot upgrade: code_change of {name} failed: {error}"
+            ) from error
 
     def _ask_to_turn_over(self, held: _Held, new: Any, vsn: Any) -> None:
         debug.change_code(self._system, held.process.pid, new, vsn, held.step.extra, held.step.timeout_s)

@@ -70,14 +70,17 @@ class LogView:
 
     def append(self, entry: Entry) -> None:
         """Add ``entry`` at the end; its index must be the next one and its term no smaller than the last."""
-        assert entry.index == self.last_index + 1, f"entry {entry.index} does not follow {self.last_index}"
-        assert entry.term >= self.last_term, f"entry {entry.index}: term {entry.term} after {self.last_term}"
+        assert entry.index == self.last_index + 1, f"Raft log entry {entry.index} does not follow {self.last_index}"
+        assert entry.term >= self.last_term, (
+            f"Raft log terms must not decrease: entry {entry.index}: term {entry.term} after {self.last_term}"
+        )
         self._entries.append(entry)
 
     def truncate_after(self, index: int) -> None:
         """Forget the entries after ``index``."""
         assert index >= self._base_index, (
-            f"cannot truncate at entry {index}, which was already released from memory (base {self._base_index})"
+            f"cannot truncate the Raft log at entry {index}, which was already released from memory (base "
+            f"{self._base_index})"
         )
         del self._entries[index - self._base_index :]
 

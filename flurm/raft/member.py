@@ -244,7 +244,9 @@ class Member:
 
     def cut_log(self, first: int) -> None:
         """Forget the entries from ``first`` on, which a leader contradicts; the next append replaces them on disk."""
-        assert first > self.commit_index, f"entry {first} is committed (up to {self.commit_index})"
+        assert first > self.commit_index, (
+            f"cannot overwrite the Raft log: entry {first} is committed (up to {self.commit_index})"
+        )
         assert not self.storage_is_busy()
         self._truncate_after(first - 1)
         self.replacing_from = first

@@ -56,15 +56,18 @@ def _problem(me: Member, event: ChangeMembership) -> str:
     """What is wrong with the configuration asked for; empty where nothing is."""
     voters, learners = set(event.voters), set(event.learners)
     if not voters:
-        return "a cluster needs at least one voter"
+        return "a cluster needs at least one voter (a controller that votes in Raft elections)"
     if "" in voters | learners:
-        return "a member needs a name"
+        return "invalid list of controllers: a member needs a name"
     if len(voters) < len(event.voters) or len(learners) < len(event.learners):
         return "a cluster member is listed twice"
     if voters & learners:
-        return f"{min(voters & learners)} cannot be voter and learner at once"
+        return f"{min(voters & learners)} cannot be voter and learner at once (a learner is a non-voting controller)"
     if event.addresses.keys() - voters - learners:
-        return f"{min(event.addresses.keys() - voters - learners)} has an address and is neither voter nor learner"
+        return (
+            f"{min(event.addresses.keys() - voters - learners)} has an address and is neither voter nor learner "
+            "(non-voting controller) in the new Raft membership"
+        )
     addresses = _addresses(me, event)
     unreachable = (voters | learners) - addresses.keys()
     if addresses and unreachable:

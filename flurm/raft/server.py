@@ -202,7 +202,9 @@ class RaftServer(Member):
         self.recover_log(event.entries, event.configuration)
         self.durable_index = self.log.last_index
         self.following.verified_index = self.commit_index
-        assert self.log.last_term <= self.term, f"the log is in term {self.log.last_term}, the member in {self.term}"
+        assert self.log.last_term <= self.term, (
+            f"the Raft log is in term {self.log.last_term}, ahead of this controller's saved term {self.term}"
+        )
         self.role = Role.FOLLOWER
         if event.new_storage_id is not None:
             joining.identify_storage(self, event.new_storage_id)

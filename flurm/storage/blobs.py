@@ -162,9 +162,14 @@ class BlobStore:
                 return self.get(digest)
             raise BlobMissing(digest) from None
         except OSError as error:
-            raise from_os_error("reading", path, error) from error
+            raise from_os_error("reading a job script or environment from", path, error) from error
         if hashlib.sha256(content).hexdigest() != digest:
-            raise CorruptBlob(path, 0, f"checksum mismatch: expected content with SHA-256 {digest}", _ADVICE)
+            raise CorruptBlob(
+                path,
+                0,
+                f"checksum mismatch in a job script or environment: expected content with SHA-256 {digest}",
+                _ADVICE,
+            )
         return content
 
     def __contains__(self, digest: str) -> bool:
@@ -235,7 +240,7 @@ class BlobStore:
                 write_private(path, contents[digest])
             except OSError as error:
                 path.unlink(missing_ok=True)
-                raise from_os_error("writing", path, error) from error
+                raise from_os_error("writing a job script or environment to", path, error) from error
             self._kept_files[digest] = path
 
     def _move_into_place(self, digest: str) -> None:
@@ -266,7 +271,7 @@ class BlobStore:
             self._drop_kept_file(digest)
             self._path(digest).unlink(missing_ok=True)
         except OSError as error:
-            raise from_os_error("removing", self._path(digest), error) from error
+            raise from_os_error("removing the stored job script or environment", self._path(digest), error) from error
 
     def _put_files(self, blobs: dict[str, bytes]) -> None:
         """Write each of ``blobs`` unless its file exists; a file that exists may not have a durable name yet."""
@@ -282,7 +287,9 @@ class BlobStore:
             try:
                 sync_directory(fan_out)
             except OSError as error:
-                raise from_os_error("syncing", fan_out, error) from error
+                raise from_os_error(
+                    "flushing job scripts and environments to disk (fsync) in", fan_out, error
+                ) from error
 
     def _path(self, digest: str) -> Path:
         return self.directory / digest[:2] / digest[2:]

@@ -43,7 +43,7 @@ def clear(directory: Path) -> Path | None:
                 _build(directory, old)
             return _change_places(directory)
         except OSError as error:
-            raise from_os_error("clearing", directory, error) from error
+            raise from_os_error("clearing the saved cluster state in", directory, error) from error
 
 
 def _newest(directory: Path) -> State:

@@ -64,4 +64,4 @@ class StateDirHeld(StorageError):
 def from_os_error(doing: str, path: Path, error: OSError) -> StorageError:
     """The storage error for an ``OSError`` that was raised while ``doing`` something with ``path``."""
     kind = StorageFull if error.errno in _NO_ROOM else StorageError
-    return kind(f"{doing} {path}: {error.strerror or error}")
+    return kind(f"storage error while {doing} {path}: {error.strerror or error}")

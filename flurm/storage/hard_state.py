@@ -68,5 +68,5 @@ def _read_checked(path: Path) -> bytes | None:
         raise from_os_error("reading", path, error) from error
     expected, found = int.from_bytes(data[:_CRC_SIZE], "little"), google_crc32c.value(data[_CRC_SIZE:])
     if len(data) <= _CRC_SIZE or expected != found:
-        raise CorruptLog(path, 0, f"expected CRC-32C {expected:08x}, found {found:08x}", ADVICE)
+        raise CorruptLog(path, 0, f"checksum mismatch: expected CRC-32C {expected:08x}, found {found:08x}", ADVICE)
     return data[_CRC_SIZE:]

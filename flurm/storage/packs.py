@@ -96,7 +96,7 @@ class PackFiles:
         try:
             self._open()
         except OSError as error:
-            raise from_os_error("opening blob pack files in", directory, error) from error
+            raise from_os_error("opening the stored job scripts and environments in", directory, error) from error
 
     def __contains__(self, digest: str) -> bool:
         return digest in self._places
@@ -126,7 +126,9 @@ class PackFiles:
             try:
                 self._append(blobs, sync=False)
             except OSError as error:
-                raise from_os_error("appending to", self._path(self._number), error) from error
+                raise from_os_error(
+                    "appending job scripts and environments to", self._path(self._number), error
+                ) from error
 
     def is_sound(self, digest: str) -> bool:
         """Whether ``digest`` is here and no sync of it has failed."""
@@ -181,7 +183,9 @@ class PackFiles:
                 self._suspect.update(kept.keys() & self._volatile.keys())
                 if self._number in unsynced:
                     self._close_pack()
-            raise from_os_error("syncing blob pack files in", self.directory, error) from error
+            raise from_os_error(
+                "flushing job scripts and environments to disk (fsync) in", self.directory, error
+            ) from error
         finally:
             for fd in unsynced.values():
                 os.close(fd)
@@ -200,9 +204,14 @@ class PackFiles:
         except OSError as error:
             if self._places.get(digest) != place:
                 return self.get(digest)
-            raise from_os_error("reading", path, error) from error
+            raise from_os_error("reading a job script or environment from", path, error) from error
         if hashlib.sha256(data).hexdigest() != digest:
-            raise CorruptBlob(path, place.offset, f"checksum mismatch: expected content with SHA-256 {digest}", _ADVICE)
+            raise CorruptBlob(
+                path,
+                place.offset,
+                f"checksum mismatch in a job script or environment: expected content with SHA-256 {digest}",
+                _ADVICE,
+            )
         return data
 
     def forget(self, digests: Iterable[str]) -> None:
@@ -271,9 +280,11 @@ class PackFiles:
         try:
             self._append(round_.blobs, sync=True)
         except OSError as error:
-            round_.error = from_os_error("appending to", self._path(self._number), error)
+            round_.error = from_os_error("appending job scripts and environments to", self._path(self._number), error)
         except BaseException as error:
-            round_.error = StorageError(f"appending to {self._path(self._number)}: {error!r}")
+            round_.error = StorageError(
+                f"storage error while appending job scripts and environments to {self._path(self._number)}: {error!r}"
+            )
             raise
         finally:
             with self._changed:
@@ -389,13 +400,17 @@ class PackFiles:
             unsure = (number, offset) >= synced
             lost = self.torn if unsure else self.damaged
             if not intact or start + length > len(data):
-                problem = f"expected a blob record, found {len(data) - offset} bytes of invalid data"
+                problem = (
+                    f"expected a stored job script or environment, found {len(data) - offset} bytes of invalid data"
+                )
                 lost.append(CorruptBlob(path, offset, problem, "The invalid bytes were left in the file."))
                 return offset
             if not unsure or hashlib.sha256(data[start : start + length]).digest() == digest:
                 self._places[digest.hex()] = _Place(number, start, length)
             else:
-                problem = f"checksum mismatch: expected content with SHA-256 {digest.hex()}"
+                problem = (
+                    f"checksum mismatch in a job script or environment: expected content with SHA-256 {digest.hex()}"
+                )
                 lost.append(CorruptBlob(path, start, problem, _ADVICE))
             offset = start + length
         return offset

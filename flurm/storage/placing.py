@@ -62,7 +62,9 @@ def staged(directory: Path, name: str) -> Iterator[Path]:
     try:
         if os.fstat(handle).st_uid != os.geteuid():
             raise PermissionError(
-                errno.EPERM, "the staging directory was replaced by one that another user owns", str(staging)
+                errno.EPERM,
+                "the temporary directory for the new cluster state was replaced by one that another user owns",
+                str(staging),
             )
         is_ours = directory.stat().st_uid in (0, os.geteuid())
         building = staging if is_ours else Path(f"/proc/self/fd/{handle}")  # wherever its owner moves it

@@ -57,24 +57,29 @@ def decode_record(data: bytes, offset: int) -> Record:
     """The record at ``offset`` of ``data``; BadRecord says why there is none."""
     start = offset + RECORD_OVERHEAD
     if start > len(data):
-        raise BadRecord(f"expected a record header of {RECORD_OVERHEAD} bytes, found {len(data) - offset}")
+        raise BadRecord(
+            f"truncated Raft log record: expected a record header of {RECORD_OVERHEAD} bytes, "
+            f"found {len(data) - offset}"
+        )
     (length,) = _LENGTH.unpack_from(data, offset)
     if length > PAYLOAD_MAX:
-        raise BadRecord(f"expected a length of at most {PAYLOAD_MAX}, found {length}")
+        raise BadRecord(f"invalid Raft log record: expected a length of at most {PAYLOAD_MAX}, found {length}")
     end = start + length
     if end > len(data):
-        raise BadRecord(f"expected a payload of {length} bytes, found {len(data) - start}")
+        raise BadRecord(f"truncated Raft log record: expected a payload of {length} bytes, found {len(data) - start}")
     (expected,) = _CRC.unpack_from(data, offset + _LENGTH.size)
     rest = offset + _LENGTH.size + _CRC.size
     found = google_crc32c.value(data[offset : offset + _LENGTH.size] + data[rest:end])
     if found != expected:
-        raise BadRecord(f"expected CRC-32C {expected:08x}, found {found:08x}")
+        raise BadRecord(f"checksum mismatch in a Raft log record: expected CRC-32C {expected:08x}, found {found:08x}")
     term, index, kind = _REST.unpack_from(data, rest)
     try:
         entry = Entry(index, term, EntryKind(kind & ~_BATCH_START), data[start:end])
     except ValueError:
         known = ", ".join(str(int(k)) for k in EntryKind)
-        raise BadRecord(f"expected an entry kind of {known}, found {kind & ~_BATCH_START}") from None
+        raise BadRecord(
+            f"invalid Raft log record: expected an entry kind of {known}, found {kind & ~_BATCH_START}"
+        ) from None
     return Record(entry, bool(kind & _BATCH_START), end)
 
 
@@ -93,12 +98,14 @@ def encode_header(first_index: int, previous_term: int) -> bytes:
 def decode_header(data: bytes) -> tuple[int, int]:
     """First index and previous term from a segment's header; BadRecord says why there is none."""
     if len(data) < HEADER_SIZE:
-        raise BadRecord(f"expected a segment header of {HEADER_SIZE} bytes, found {len(data)}")
+        raise BadRecord(f"truncated Raft log file: expected a segment header of {HEADER_SIZE} bytes, found {len(data)}")
     magic, version, first_index, previous_term = _HEADER.unpack_from(data)
     (expected,) = _CRC.unpack_from(data, _HEADER.size)
     found = google_crc32c.value(data[: _HEADER.size])
     if magic != _MAGIC or found != expected:
-        raise BadRecord(f"expected a segment header with CRC-32C {expected:08x}, found {found:08x}")
+        raise BadRecord(
+            f"invalid Raft log file: expected a segment header with CRC-32C {expected:08x}, found {found:08x}"
+        )
     if version != _VERSION:
-        raise BadRecord(f"expected format version {_VERSION}, found {version}")
+        raise BadRecord(f"unsupported Raft log file: expected format version {_VERSION}, found {version}")
     return first_index, previous_term

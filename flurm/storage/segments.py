@@ -176,7 +176,7 @@ class SegmentLog:
         if first > self.last_index:
             return
         if first < self.first_index:
-            raise StorageError(f"entry {first} is no longer in the log, which begins at {self.first_index}")
+            raise StorageError(f"Raft entry {first} is no longer in the log, which begins at {self.first_index}")
         try:
             while first < self._segments[-1].first_index:
                 self._segments.pop().path.unlink()
@@ -217,7 +217,7 @@ class SegmentLog:
     def read(self, first: int, last: int) -> Iterator[Entry]:
         """The entries from ``first`` to ``last``, both included; all of them must be held."""
         if first <= last and not self.first_index <= first <= last <= self.last_index:
-            asked = f"entries {first} to {last}"
+            asked = f"Raft entries {first} to {last}"
             raise StorageError(f"{asked} are not all in the log, which has {self.first_index} to {self.last_index}")
         for segment in list(self._segments):
             yield from segment.read(max(first, segment.first_index), min(last, segment.last_index))

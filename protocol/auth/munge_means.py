@@ -152,14 +152,14 @@ def decompress(kind: int, data: bytes, limit: int) -> bytes:
     try:
         magic, size = _HEADER.unpack_from(data)
         if magic != _MAGIC or size > limit:
-            raise ValueError("bad compression header")
+            raise ValueError("the MUNGE payload has a bad compression header")
         packed = data[_HEADER.size :]
         if kind == ZipType.ZLIB:
             plain = zlib.decompressobj().decompress(packed, size + 1)
         else:
             plain = bz2.BZ2Decompressor().decompress(packed, size + 1)
     except (StructError, zlib.error, OSError, EOFError) as error:
-        raise ValueError(f"cannot be decompressed: {error}") from error
+        raise ValueError(f"the MUNGE payload cannot be decompressed: {error}") from error
     if len(plain) != size:
-        raise ValueError("wrong compression length")
+        raise ValueError("the decompressed MUNGE payload does not have its declared length")
     return plain

@@ -77,7 +77,7 @@ def controller(place, change: str) -> subprocess.CompletedProcess[str]:
 @thorough_only
 def test_a_controller_that_serves_clients_ends_in_order_though_its_start_is_not_over(tmp_path):
     done = controller(tmp_path, "Application._await_http = lambda _: send(signal.SIGTERM)")
-    assert (done.returncode, '"stopping"' in done.stderr + done.stdout) == (0, True), done.stderr
+    assert (done.returncode, '"controller is stopping"' in done.stderr + done.stdout) == (0, True), done.stderr
 
 
 @thorough_only

@@ -62,7 +62,8 @@ def test_signals_that_slurms_daemons_do_nothing_about_end_nobody(cluster, tmp_pa
         os.kill(controller, number)
         os.kill(node, number)
     for name in ("flurm.log", "flurmd.log"):
-        until(lambda name=name: '"event": "reconfigured"' in (tmp_path / "log" / name).read_text())
+        event = "node daemon reconfigured" if name == "flurmd.log" else "controller reconfigured"
+        until(lambda name=name, event=event: f'"event": "{event}"' in (tmp_path / "log" / name).read_text())
     assert pid_of_controller(config) == controller
     assert is_alive(node)
 

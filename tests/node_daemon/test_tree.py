@@ -161,4 +161,4 @@ def test_a_sighup_during_the_start_is_obeyed_after_it(unstarted, monkeypatch):
     monkeypatch.setattr(daemon, "start", disturbed_start)
     with ThreadPoolExecutor(1) as thread, capture_logs() as logged:
         serving.serve_node(daemon, None, served)
-    assert "reconfigured" in [each["event"] for each in logged]
+    assert "node daemon reconfigured" in [each["event"] for each in logged]

@@ -199,13 +199,18 @@ def test_only_one_change_at_a_time():
 @pytest.mark.parametrize(
     ("voters", "learners", "addresses", "detail"),
     [
-        ("", "a", {}, "a cluster needs at least one voter"),
+        ("", "a", {}, "a cluster needs at least one voter (a controller that votes in Raft elections)"),
         ("aab", "", {}, "a cluster member is listed twice"),
-        ("ab", "b", {}, "b cannot be voter and learner at once"),
-        ("ab", "", {"z": "z:1"}, "z has an address and is neither voter nor learner"),
+        ("ab", "b", {}, "b cannot be voter and learner at once (a learner is a non-voting controller)"),
+        (
+            "ab",
+            "",
+            {"z": "z:1"},
+            "z has an address and is neither voter nor learner (non-voting controller) in the new Raft membership",
+        ),
         ("abd", "", {"a": "a:1", "b": "b:1"}, "the address of controller d is unknown: specify it"),
         ("cab", "", {}, "the cluster already has these members"),
-        (["a", ""], "", {}, "a member needs a name"),
+        (["a", ""], "", {}, "invalid list of controllers: a member needs a name"),
     ],
 )
 def test_what_makes_no_sense_is_refused_with_what_is_wrong(voters, learners, addresses, detail):

@@ -127,7 +127,10 @@ def test_the_last_one_stays_and_a_fault_is_told_once_until_it_is_over(controller
         assert backup.check(controller.checkpoints.file).jobs == 1
         assert "not enough free disk space" in controller.env.published.checkpoints.failure
         controller.pass_interval()
-    assert [each["event"] for each in logs] == ["checkpoint failed", "checkpoint writes are succeeding again"]
+    assert [each["event"] for each in logs] == [
+        "checkpoint failed; this automatic backup of the cluster state was not written",
+        "checkpoint writes are succeeding again",
+    ]
     assert controller.env.published.checkpoints.failure is None
     assert backup.check(controller.checkpoints.file).jobs == 2
 

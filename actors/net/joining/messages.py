@@ -44,10 +44,10 @@ def receive(connection: ssl.SSLSocket, deadline_s: float, longest: int = LONGEST
     data = bytearray()
     while not data.endswith(b"\n"):
         if len(data) > longest:
-            raise TooLong(f"the join message is longer than {longest} bytes")
+            raise TooLong(f"the node join message is longer than {longest} bytes")
         left_s = deadline_s - time.monotonic()
         if left_s <= 0:
-            raise TimeoutError("timed out waiting for the join message")
+            raise TimeoutError("timed out waiting for the node join message")
         connection.settimeout(left_s)
         more = connection.recv(16_384)
         if not more:

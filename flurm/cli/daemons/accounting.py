@@ -121,7 +121,7 @@ def _serve(read: DaemonConfig, user: User, log_file: logs.LogFile | None, served
         system.start(f"supervisors.{ROOT}:SPEC", ROOT)
         _obey_signals(keeper, log_file)
         listener.open()
-        log.info("serving", port=config.slurmctld_port)
+        log.info("flurmdbd is serving requests", port=config.slurmctld_port)
         served()
         hangs = False
         while not keeper.stopping.wait(1.0) and system.whereis(ROOT) is not None:

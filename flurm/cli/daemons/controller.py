@@ -157,6 +157,6 @@ def _serve(
     serving.announce(application, slurm_conf=config.slurm_conf)
     served()
     reason = application.wait()
-    log.info("stopping", reason=reason)
+    log.info("controller is stopping", reason=reason)
     application.stop()
     return 1 if application.has_failed else 0

@@ -103,5 +103,5 @@ def announce(application: Application, **more: object) -> str:
     if awaited := application.await_service():
         log.info("controller started but is not serving clients yet", waits_for=awaited, **where)
     else:
-        log.info("serving", **where)
+        log.info("controller is serving requests", **where)
     return awaited

@@ -151,7 +151,7 @@ def _read(peer: socket.socket, length: int) -> bytes:
     data = bytearray()
     while len(data) < length:
         if not (more := peer.recv(min(length - len(data), 1 << 20))):
-            raise ConnectionError("closed")
+            raise ConnectionError("the PMIx server on another node closed the connection")
         data += more
     return bytes(data)
 

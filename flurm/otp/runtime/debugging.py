@@ -102,7 +102,9 @@ class Debugging:
         try:
             state = function(state, event, repr(process))
         except Exception:
-            _log.exception("debug function failed", process=repr(process), name=repr(name))
+            _log.exception(
+                "debug function attached to an actor failed; removing it", process=repr(process), name=repr(name)
+            )
             state = DONE
         if isinstance(state, str) and state == DONE:
             self.installed.pop(name, None)
@@ -220,7 +222,7 @@ class SysRequests:
     def _sys_change_code(self, payload: tuple[Any, Any, Any]) -> None:
         """Let the newer of both modules turn the state over; nothing is changed where it raises."""
         if not self.suspended:
-            raise NotSuspended(f"{self!r} is not suspended")
+            raise NotSuspended(f"cannot upgrade the code of a running actor: {self!r} is not suspended")
         start, old_vsn, extra = payload
         module = self.module if start is None else self.module.system_new_module(start)
         newer = self.module if isinstance(old_vsn, Downgrade) else module

@@ -242,7 +242,7 @@ class Process(SysRequests):
                     if not result.silent and not is_orderly(reason) and not isinstance(reason, Crash):
                         reports.crash(self, reason)
                 case _:
-                    raise TypeError(f"init returned {result!r}, expected Ok, StopInit or Ignore")
+                    raise TypeError(f"the actor's init returned {result!r}, expected Ok, StopInit or Ignore")
         except ProcessExit as stop:
             reason = stop.reason
         except BaseException as error:
@@ -336,7 +336,7 @@ class Process(SysRequests):
         elif shape is Stop:
             self._stop_with(result, sender)
         else:
-            raise TypeError(f"{type(self.module).__name__}: bad return value {result!r}")
+            raise TypeError(f"{type(self.module).__name__}: bad return value {result!r} from an actor callback")
         if result.timeout_s is not None or result.continue_ is not None:
             self._after(result)
 

@@ -323,7 +323,7 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         Raises NoProcess, CallTimeout when it takes longer, and ProcessDown when it ends for another reason.
         """
         if not timeout_s >= 0:
-            raise ValueError(f"timeout_s is {timeout_s!r}, expected seconds")
+            raise ValueError(f"cannot stop the actor: timeout_s is {timeout_s!r}, expected seconds")
         process = self._process_of(target)
         deadline_s = self.monotonic_s() + timeout_s
         try:
@@ -424,7 +424,7 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         if not births.is_set():
             births.wait(None)
         if self._stopped:
-            raise NotRunning("the system has been stopped")
+            raise NotRunning("the actor system has been stopped")
         module, arguments = start_module(start, args)
         process = self.new_process(module, arguments, Pid(next(self._numbers)), name, parent)
         self._await_orphan(name)

@@ -135,7 +135,7 @@ def _submit(call: Call) -> Result:
     if parts[0].bitflags & JobFlag.EXTERNAL_JOB and not parts[0].script:
         raise Failure("FLURM does not support the job flag EXTERNAL_JOB", Errno.ESLURM_NOT_SUPPORTED, "flags")
     if not parts[0].script:
-        raise Failure("expected a script", source="script")
+        raise Failure("expected a script for the batch job", source="script")
     if not parts[0].script.startswith("#!"):
         raise Failure("script: expected #! and an interpreter in its first line, such as #!/bin/sh", source="script")
     if "\r" in parts[0].script.partition("\n")[0]:

@@ -62,7 +62,7 @@ class Plan(msgspec.Struct, frozen=True):
         """The reverse. Raises msgspec.DecodeError, also for a fault that there is not, or that strikes nobody."""
         plan = msgspec.json.decode(text, type=Plan)
         if plan.controllers < 1:
-            raise msgspec.ValidationError(f"{plan.controllers} controllers: expected 1 or more")
+            raise msgspec.ValidationError(f"cannot simulate {plan.controllers} controllers: expected 1 or more")
         for fault in plan.faults:
             _check(fault, controller_names(plan.controllers))
         return plan

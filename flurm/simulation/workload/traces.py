@@ -68,7 +68,7 @@ def _parsed(lines: list[tuple[int, str]], parse: Callable[[str], Past | None]) -
             if (job := parse(line)) is None:
                 continue
             if max(*job[:4], job.nodes) >= _MOST:
-                raise ValueError("a number is too large")
+                raise ValueError("a number is too large in the workload trace")
         except (ValueError, OverflowError, csv.Error) as error:
             raise NoTrace(f"line {number}: {error}") from error
         yield job

@@ -147,7 +147,10 @@ def test_sup_start_map_faulty_specs(world):
 
     with pytest.raises(StartError) as error:
         world.start(faulty)
-    assert error.value.reason == ("start_spec", "invalid child spec: 'child4'")
+    assert error.value.reason == (
+        "start_spec",
+        "invalid child spec: 'child4'; each child of a supervisor must be a Child object",
+    )
     with pytest.raises(TypeError, match="id"):
         Child(start=WORKER)
     with pytest.raises(TypeError, match="start"):
