@@ -138,7 +138,7 @@ print(application.system.env.export, found)"""
 def test_an_endpoint_without_the_extra_is_refused_with_what_to_install(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "actors.tracing.otlp", None)
     with (
-        pytest.raises(StartFailed, match=r"extra otel: .* install .*opentelemetry-proto"),
+        pytest.raises(StartFailed, match=r"'otel' dependencies; .* install .*opentelemetry-proto"),
         running(tmp_path, otlp_endpoint="http://localhost:1"),
     ):
         pass

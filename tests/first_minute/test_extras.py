@@ -21,7 +21,7 @@ def test_the_advice_names_what_the_extra_would_have_brought():
 def test_a_simulation_without_greenlet_says_how_this_very_python_gets_it(monkeypatch):
     monkeypatch.setitem(sys.modules, "greenlet", None)
     done = CliRunner().invoke(simulate, ["--seed", "7"])
-    words = shlex.split(done.output.partition("extra sim: ")[2])
+    words = shlex.split(done.output.partition("'sim' dependencies; install them with: ")[2])
     assert (done.exit_code, sys.executable in words, words[-1]) == (1, True, extras.EXTRAS["sim"])
 
 

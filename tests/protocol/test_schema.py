@@ -136,7 +136,7 @@ def test_a_value_that_does_not_fit_is_our_error():
         pack(JobInfo(boards_per_node=MultiCoreData(flag=0xFF, cores_per_socket=1 << 16)), Version.V26_05)
     with pytest.raises(EncodeError, match="record_count"):
         encode_body(2004, JobInfoResponse(record_count=2, jobs=[JobInfo()]), Version.V24_11)
-    with pytest.raises(EncodeError, match="takes a JobInfoResponse"):
+    with pytest.raises(EncodeError, match="expected a JobInfoResponse"):
         encode_body(2004, StatsResponse(), Version.V24_11)
 
 

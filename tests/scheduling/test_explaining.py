@@ -200,7 +200,7 @@ def test_a_workload_shows_what_a_policy_is_worth(tmp_path, scheduler, waited, us
     (tmp_path / "w").write_text(swf((0, 600, 2, 1), (0, 600, 4, 1), (0, 600, 2, 2), (0, 60, 99, 2), (0, -1, 1, 2)))
     words = ["--workload", str(tmp_path / "w"), "--config", str(tmp_path / "slurm.conf"), "--shares", "u1=3"]
     said = CliRunner().invoke(simulate, words, catch_exceptions=False).output
-    assert all(each in said for each in ("without 1 that", "3 done, 1 refused", f"{waited} on", f"{used} % of 4")), said
+    assert all(each in said for each in ("excluding 1 ", "3 done, 1 refused", f"{waited} on", f"{used} % of 4")), said
 
 
 @pytest.mark.parametrize(
