@@ -131,4 +131,4 @@ def test_a_burst_buffer_conf_that_makes_no_sense_is_refused(tmp_path, text):
 
 def test_datawarp_is_said_not_to_be_acted_on(tmp_path):
     config = loaded(tmp_path, "", "burst_buffer/datawarp")
-    assert terms_of(config) is None and any("datawarp" in each and "not supported" in each for each in config.warnings)
+    assert terms_of(config) is None and any("datawarp is ignored" in each for each in config.warnings)

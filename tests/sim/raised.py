@@ -70,6 +70,7 @@ SNAPSHOT_EVERY = 10
 ROOT = 0
 DEBUG = Partition("debug", nodes="n1")
 SAID = (
+    ("call", "flurm_state_manager", m.Reload()),  # It needs consensus, which the next messages may crash.
     ("call", "flurm_consensus", "status"),
     ("call", "flurm_consensus", v.ChangeMembership(("c1", "c2", "c3"))),
     ("call", "flurm_consensus", v.TransferLeadership()),
@@ -78,7 +79,6 @@ SAID = (
     ("cast", "flurm_consensus", v.ChunkFailed(0, 0)),
     ("cast", "flurm_state_manager", TakeSnapshot(0)),
     ("cast", "flurm_state_manager", m.DivergenceChanged()),
-    ("call", "flurm_state_manager", m.Reload()),
     ("info", "flurm_state_manager", "snapshot again"),
     ("info", "flurm_state_manager", "checkpoint"),
     ("info", "flurm_job_manager", m.NodeRequest(c.UpdateNode(now_s=0, user_id=ROOT, names="n1"), None)),
