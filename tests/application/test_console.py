@@ -141,7 +141,7 @@ def test_log_levels_change_for_a_module_and_back(config):
     assert "debug" in evaluated(config, "logger:set_primary_config(level, debug).")
     assert "info" in flurm("log-level", "info", config=config).stdout
     wrong = flurm("log-level", "loud", config=config)
-    assert (wrong.returncode, "there are debug, info" in wrong.stderr) == (1, True)
+    assert (wrong.returncode, "expected one of debug, info" in wrong.stderr) == (1, True)
 
 
 def test_an_expression_that_never_ends_costs_the_cluster_nothing(config):

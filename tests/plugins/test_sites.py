@@ -113,7 +113,7 @@ def test_a_reconfiguration_brings_a_plugin_that_calls_libslurm(site, tmp_path):
     site.notes()
     site.write("/etc/slurm/plugstack.conf", f"{STACK}required asks.so\n")
     site.say("scontrol reconfigure", "root")
-    site.until(f"[ $(cat {CLUSTER_DIR}/n[12].out.log | grep -c '\"reconfigured\"') = 2 ]")
+    site.until(f"[ $(cat {CLUSTER_DIR}/n[12].out.log | grep -c 'node daemon reconfigured') = 2 ]")
     assert site.read(NOTES).count("slurmd.slurmd_exit") == 2
     assert site.batch("--comment=hello --wrap 'echo $ASKED'") == "hello\n"
 

@@ -33,7 +33,7 @@ CAUSES = {
     "scheduling cycles": (scheduler_engine, "admitted"),
     "counting nodes and jobs": (health_checker, "census"),
     "pruning the cache of encoded job records": (KeptForms, "sweep"),
-    "requests": (serving.Service, "open"),
+    "handling client requests": (serving.Service, "open"),
     "the policy": (Fifo, "plan"),
 }
 NO_PLAN = ("scheduling cycles", "the policy")
