@@ -79,7 +79,12 @@ def _nodes(message: LaunchTasks, credential: CredentialBody, node_name: str) -> 
     named = message.complete_nodelist or credential.step_hostlist or ""
     nodes = expand(named) if count(named) == len(message.node_tasks) else []
     if node_name not in nodes or not (message.io_port and message.resp_port):
-        raise DecodeError("LaunchTasks", "complete_nodelist", None, f"the step launch request has no tasks for {node_name}, the node that received it")
+        raise DecodeError(
+            "LaunchTasks",
+            "complete_nodelist",
+            None,
+            f"the step launch request has no tasks for {node_name}, the node that received it",
+        )
     return nodes
 
 
